@@ -22,6 +22,7 @@ pub struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Dev(commands::dev::DevCommand),
+    Setup(commands::setup::SetupCommand),
     Certs(commands::certs::CertsCommand),
     Token(commands::token::TokenCommand),
     Apply(commands::apply::ApplyCommand),
@@ -74,7 +75,8 @@ impl CommandLine {
         let Self { target, verb } = self;
         match verb {
             Verb::Dev(verb) => verb.run(&target).await,
-            Verb::Certs(verb) => verb.run(&target),
+            Verb::Setup(verb) => verb.run(&target),
+            Verb::Certs(verb) => verb.run(&target).await,
             Verb::Token(verb) => verb.run(&target).await,
             Verb::Apply(verb) => verb.run(&target).await,
             Verb::Check(verb) => verb.run(),

@@ -1,5 +1,6 @@
 //! One client for the length of a command, with the deadline of each call and answers of the type that was asked for.
 
+mod access;
 mod deploys;
 mod files;
 mod mail;
@@ -297,7 +298,10 @@ impl Connection {
     /// The cluster cannot be reached, or refuses.
     pub async fn tokens(&self, freshness: Freshness) -> Result<Read<Vec<TokenRow>>, Failure> {
         let take = |found| if let Found::Tokens(rows) = found { Some(rows) } else { None };
-        self.read(Query::Tokens(None), freshness, take).await
+        match self.read(Query::AllTokens, freshness, take).await {
+            Err(failure) if is_too_old(&failure) => self.read(Query::Tokens(None), freshness, take).await,
+            read => read,
+        }
     }
 
     /// What applying a spec would do.
@@ -477,6 +481,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
         Reply::Task(_) => "a request about the streams of a task",
+        Reply::Certificate(_) => "a request about a certificate",
         Reply::Written(_) => "the outcomes of several changes",
     };
     Failure::failed(anyhow!("the node confirmed {got}, which was not asked for: {VERSIONS}"))

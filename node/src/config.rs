@@ -93,6 +93,10 @@ pub struct Arguments {
     /// Share of the messages without a traceparent header that are traced, from 0 to 1
     #[arg(long, env = "PANDO_NODE_OTLP_SHARE", default_value_t = 1.0, value_name = "SHARE", value_parser = values::share)]
     otlp_share: f64,
+    /// Keep the cluster from raising its rules above this version, so that you can go back to the previous build. `pando
+    /// cluster status` shows the version in use. Only a voter needs this
+    #[arg(long, env = "PANDO_NODE_HOLD_RULES", value_name = "VERSION", value_parser = values::rules)]
+    hold_rules: Option<u32>,
     /// Exit when standard input is closed, so that the node does not outlive its parent process
     #[arg(long, env = "PANDO_NODE_EXIT_WITH_STDIN", value_parser = FalseyValueParser::new())]
     exit_with_stdin: bool,
@@ -215,9 +219,16 @@ pub struct Config {
     pub times: Times,
     /// The version of the rules up to which it goes: that of this build.
     pub rules: u32,
+    /// The version above which it lets no leader raise the rules.
+    pub hold_rules: Option<u32>,
 }
 
 impl Config {
+    /// The version of the rules to which this voter agrees to switch.
+    pub fn offered_rules(&self) -> u32 {
+        self.rules.min(self.hold_rules.unwrap_or(u32::MAX))
+    }
+
     /// Whether it has a control plane: as a voter from the beginning, or as one that waits to be added.
     pub fn takes_part(&self) -> bool {
         self.joins || self.voters.contains_key(&self.name)
@@ -273,6 +284,9 @@ pub enum ConfigError {
     /// A certificate for a port that is off.
     #[error("--https-cert has no effect without an address: add --https :7443")]
     NoHttpsAddress,
+    /// An agent has no say in the rules.
+    #[error("--hold-rules has no effect on an agent: remove it here, and give it to a voter")]
+    HoldOnAgent,
     /// No room at all.
     #[error("--slots 0: a node without room runs nothing; leave the node out instead")]
     NoSlots,
@@ -305,6 +319,7 @@ impl Arguments {
             dns,
             otlp,
             otlp_share,
+            hold_rules,
             exit_with_stdin,
             times,
         } = self;
@@ -323,6 +338,9 @@ impl Arguments {
         }
         if let Some(voter) = voters.get(&name).filter(|voter| **voter != advertise).cloned() {
             return Err(ConfigError::Address { name, advertise, voter });
+        }
+        if hold_rules.is_some() && !join && !voters.contains_key(&name) {
+            return Err(ConfigError::HoldOnAgent);
         }
         if slots == 0 {
             return Err(ConfigError::NoSlots);
@@ -350,6 +368,7 @@ impl Arguments {
             log_bytes: log_size << 20,
             memory_limit,
             rules: pando_supervision::RULES,
+            hold_rules,
             http,
             https,
             private_metrics,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, RaftLogReader};
+use pando_node_host::trends::{Mark, Metric, NodeSample, TrendRecord};
 use pando_protocol::codec;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
@@ -154,6 +155,9 @@ fn words_between_nodes(golden: &mut Golden) {
         task(StreamStep::Write(300, vec![0, 255].into())),
         task(StreamStep::Close),
         PeerCall::Replies,
+        PeerCall::Certificate(Some("pem".into())),
+        PeerCall::Sample(NodeSample(METRICS.map(|metric| (metric, Some("/t".parse().unwrap()), 300)).into())),
+        PeerCall::Trends,
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so this call is compared without a survey.
@@ -175,6 +179,7 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::IsLeaving(true),
         PeerAnswer::Clock(1_700_000_000_000),
         PeerAnswer::Noted,
+        PeerAnswer::Trends(trends()),
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
@@ -357,4 +362,28 @@ fn batch() -> Batch {
 
 fn stamp() -> Stamp {
     Stamp { at: Duration::from_millis(1_234), wall: 1_700_000_000_000 }
+}
+
+const METRICS: [Metric; 11] = [
+    Metric::Waiting,
+    Metric::Oldest,
+    Metric::Sent,
+    Metric::Done,
+    Metric::Dead,
+    Metric::Restarts,
+    Metric::Memory,
+    Metric::Cpu,
+    Metric::Connections,
+    Metric::MachineMemory,
+    Metric::MachineCpu,
+];
+
+fn trends() -> TrendRecord {
+    let (mut record, path, node) = (TrendRecord::default(), || "/t".parse().unwrap(), || "n1".parse().unwrap());
+    record.begin(300);
+    METRICS.into_iter().for_each(|metric| record.set(300, metric, (Some(path()), Some(node())), 7));
+    record.mark(1, 400, Mark::Deploy(path()));
+    record.mark(2, 500, Mark::NodeLost(node()));
+    record.note_troubles([("slow_disk".into(), node())].into_iter(), 600);
+    record
 }

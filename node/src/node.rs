@@ -113,6 +113,12 @@ impl StartedNode {
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
+        // Played children use no memory or CPU, and nobody looks at the plots of a simulation.
+        if crate::played::surroundings().is_none() {
+            let counts = resources.service_counts.clone();
+            let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
+            tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(connections)), &Pool::Work.handle());
+        }
         let freshness = api.freshness.clone();
         if let Some(web) = web {
             serve_http(web, api, dashboard, &resources, &mut tasks);
@@ -170,6 +176,8 @@ fn serve_api(
         upgrade: resources.upgrade.clone(),
         backing_up: Default::default(),
         unserved: Default::default(),
+        revocations: Default::default(),
+        trends: Default::default(),
         troubles: resources.troubles.clone(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
@@ -182,7 +190,7 @@ fn serve_api(
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(until_stopped(stop, api.clone().keep_fresh(control, upkeep)));
     }
-    let dashboard = Dashboard::new(api.clone(), resources.credentials.clone());
+    let dashboard = Dashboard::new(api.clone());
     let handlers = StreamHandlers {
         api: api.clone(),
         dashboard: dashboard.clone(),

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "before a node starts, and after it has ended")]
 
 mod backup;
+mod setup;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -23,6 +24,7 @@ const USAGE: u8 = 2;
 const NOT_SET_UP: u8 = 78;
 
 const HELP: &str = "\
+pando-node setup FILE       sets this machine up from a file of `pando setup`, and starts the node
 pando-node run --help       shows the flags for running a node
 pando-node check …          takes the flags of `run`, checks them and the certificate, and prints the build
 pando-node backup …         saves a backup from the data folder of a stopped voter
@@ -52,6 +54,7 @@ pub fn main(rules: u32) -> ExitCode {
         }
         Some("check") => check(environment::parse(&Vec::from_iter(std::iter::once(program).chain(words)), warn), rules),
         Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words))),
+        Some("setup") => ended(setup::SetupArguments::parse_from(std::iter::once(program).chain(words)).run()),
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
                 systemd::notify(&format!("STATUS={advice}"));
@@ -98,7 +101,11 @@ fn check(arguments: Arguments, rules: u32) -> ExitCode {
 
 fn save_backup(arguments: &backup::BackupArguments) -> ExitCode {
     let save = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(arguments.save());
-    let Err(error) = save() else { return ExitCode::SUCCESS };
+    ended(save())
+}
+
+fn ended(outcome: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
     _ = writeln!(io::stderr(), "pando-node: {error:#}");
     ExitCode::FAILURE
 }

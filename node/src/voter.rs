@@ -69,7 +69,10 @@ impl ControlPlane {
         parts.propose(ends.proposals, ends.mail, memory, troubles.clock.clone());
         parts.lead(ends.proofs, credentials, directory, &election);
         parts.manage_members(ends.changes);
-        parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.rules));
+        if let Some(version) = config.hold_rules {
+            tracing::info!(version, "--hold-rules keeps the cluster from raising its rules above this version");
+        }
+        parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.offered_rules()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
         parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, TRANSFER_LIMIT));
 
@@ -105,7 +108,7 @@ impl ControlPlane {
         };
         parts.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail));
         let tasks = parts.tasks;
-        let (own, directory, rules) = (config.name.clone(), directory.clone(), rules.known);
+        let (own, directory, rules) = (config.name.clone(), directory.clone(), config.offered_rules());
         let service =
             Service { raft: raft.clone(), log: log.clone(), snapshots, own, directory, evidence, rules, election };
         Ok(Self { control, service, raft, log, failed, tasks })

@@ -10,6 +10,7 @@ pub mod writer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::TreeName;
 use crate::mail::Payload;
 
 /// One record of a backup. A node streams these records, and the backup file stores them.
@@ -80,5 +81,31 @@ pub enum RestoreAction {
         pieces: u64,
         /// The age of the backup. The older it is, the more numbers its cluster may have used since.
         age_seconds: u32,
+    },
+    /// Takes a step that restores only this tree. The cluster need not be empty.
+    Tree(TreeName, TreeStep),
+}
+
+/// A step of restoring one tree. The variants work like those of [`RestoreAction`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TreeStep {
+    /// Checks that the cluster can take the tree.
+    Begin {
+        /// The version of the rules in the backup.
+        rules: u32,
+        /// The age of the backup.
+        age_seconds: u32,
+    },
+    /// Stores what the next piece has about the tree.
+    Add {
+        /// The number of pieces before this one.
+        after: u64,
+        /// The piece.
+        piece: Payload,
+    },
+    /// Adds the tree to the cluster, stopped.
+    Finish {
+        /// The number of pieces.
+        pieces: u64,
     },
 }

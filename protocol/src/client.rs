@@ -15,6 +15,7 @@ mod error;
 pub mod frames;
 pub mod identity;
 mod items;
+pub mod node_file;
 mod numbering;
 mod pages;
 mod patience;
@@ -116,6 +117,11 @@ impl Client {
         self
     }
 
+    /// The certificate that this client shows.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
     /// The name in its certificate: replies that it asks for are kept for that name.
     pub fn name(&self) -> &NodeName {
         self.identity.name()
@@ -160,8 +166,15 @@ impl Client {
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
         let patience = Patience { until, latest: until + at_most.saturating_sub(limit) };
-        let may_repeat =
-            matches!(call, Call::Read { .. } | Call::Write(_) | Call::Members(_) | Call::Files(_) | Call::Task(_));
+        let may_repeat = matches!(
+            call,
+            Call::Read { .. }
+                | Call::Write(_)
+                | Call::Members(_)
+                | Call::Files(_)
+                | Call::Task(_)
+                | Call::Certificate { .. }
+        );
         let begun = Instant::now();
         let mut tried = Vec::new();
         let (mut asked, mut best) = (BTreeSet::new(), None);

@@ -168,6 +168,13 @@ pub enum Call {
     StaleBackup,
     /// Feeds the input of a task, or takes its output: [`Reply::Task`]. Role: admin.
     Task(crate::task_streams::TaskCall),
+    /// Reads or replaces the certificate of a node: [`Reply::Certificate`]. Role: admin.
+    Certificate {
+        /// The node.
+        node: NodeName,
+        /// A new certificate for the node's present key, in PEM.
+        new: Option<String>,
+    },
 }
 
 /// A change of who takes part in Raft.

@@ -68,9 +68,14 @@ impl PageRequest {
         };
         let form = match head.method {
             Method::GET | Method::HEAD => None,
-            Method::POST if is_same_origin(&head.headers) => Some(String::from_utf8_lossy(body).into_owned()),
             Method::POST => {
-                return Err(PageResponse::text(403, "This form did not come from the dashboard. Nothing was changed."));
+                ensure_same_origin(&head.headers).map_err(|why| {
+                    PageResponse::text(
+                        403,
+                        &format!("This form did not come from the dashboard. Nothing was changed.{why}"),
+                    )
+                })?;
+                Some(String::from_utf8_lossy(body).into_owned())
             }
             _ => return Err(PageResponse::text(405, "Use GET or POST.").with("allow", "GET, HEAD, POST")),
         };
@@ -143,12 +148,33 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// `SameSite` is not enough, because all ports of a host count as one site, and because a certificate needs no cookie.
-fn is_same_origin(headers: &HeaderMap) -> bool {
+///
+/// The error is advice for the case that a proxy hides the host. A form of another site cannot set `X-Forwarded-Host`.
+fn ensure_same_origin(headers: &HeaderMap) -> Result<(), String> {
     if let Some(site) = header(headers, "sec-fetch-site") {
-        return site == "same-origin";
+        return if site == "same-origin" { Ok(()) } else { Err(String::new()) };
     }
     let origin = header(headers, ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
-    origin.is_some_and(|(_, host)| Some(host) == header(headers, HOST.as_str()))
+    let (_, origin) = origin.ok_or_else(String::new)?;
+    let host = header(headers, HOST.as_str()).unwrap_or_default();
+    if [Some(host), first_forwarded(headers, "x-forwarded-host")].contains(&Some(origin)) {
+        return Ok(());
+    }
+    Err(format!(
+        " The browser sent it from {origin}, but the request is for {host}. If a proxy is in between, let it pass the \
+         header Host on unchanged. In nginx that is `proxy_set_header Host $http_host;`."
+    ))
+}
+
+/// Whether a browser has used HTTPS to reach a proxy that passes its request on.
+pub fn came_over_https(headers: &HeaderMap) -> bool {
+    first_forwarded(headers, "x-forwarded-proto").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
+        || header(headers, ORIGIN.as_str()).is_some_and(|origin| origin.starts_with("https://"))
+}
+
+/// Each proxy appends its value, so the first one is about the browser.
+fn first_forwarded<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    header(headers, name)?.split(',').next().map(str::trim)
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

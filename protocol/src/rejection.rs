@@ -202,7 +202,7 @@ fn did_you_mean(path: &Option<Path>) -> String {
 
 fn upgrade(nodes: &[NodeName]) -> String {
     match nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ").as_str() {
-        "" => "it switches by itself once every voter is up and runs a newer pando".into(),
+        "" => "it switches by itself once every voter is up, runs a newer pando and has no --hold-rules".into(),
         nodes => format!("start a newer pando on {nodes}, and the cluster switches by itself"),
     }
 }

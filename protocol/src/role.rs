@@ -13,11 +13,15 @@ pub enum Role {
     Viewer,
     /// A program that feeds mailboxes.
     Producer,
+    /// A person who reads, and starts, stops and moves what an admin has applied.
+    Operator,
 }
 
 impl Role {
-    /// Every role.
+    /// The roles that every version knows. The length of this array cannot change, so prefer [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Node, Self::Admin, Self::Viewer, Self::Producer];
+    /// Every role that this version knows.
+    pub const KNOWN: &[Self] = &[Self::Node, Self::Admin, Self::Operator, Self::Viewer, Self::Producer];
 
     /// The role as it stands in certificates.
     pub fn as_str(self) -> &'static str {
@@ -26,12 +30,13 @@ impl Role {
             Self::Admin => "admin",
             Self::Viewer => "viewer",
             Self::Producer => "producer",
+            Self::Operator => "operator",
         }
     }
 
     /// The role with this word; `None` for a word that this version does not know.
     pub fn from_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| role.as_str() == word)
+        Self::KNOWN.iter().copied().find(|role| role.as_str() == word)
     }
 
     /// What it may do, for people: goes on after *which may*.
@@ -41,6 +46,7 @@ impl Role {
             Self::Admin => "do everything",
             Self::Viewer => "read everything and change nothing",
             Self::Producer => "only put messages into mailboxes and ask for replies",
+            Self::Operator => "read, restart, scale, drain and redrive, but not apply specs or delete anything",
         }
     }
 }

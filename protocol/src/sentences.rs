@@ -62,3 +62,10 @@ pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<Str
 /// The end of the event `child_exited` for a child of a template that has ended normally. Such a child may disappear with
 /// its history, so only the event tells how it ended.
 pub const NORMAL_END: &str = ", which is a normal end";
+
+/// The warning for a certificate that ends within 30 days of `now`. Both times count milliseconds since the Unix epoch.
+pub fn certificate_ends(whose: &str, end: u64, now: u64) -> Option<String> {
+    const WARNED_BEFORE_MS: u64 = 30 * 86_400_000;
+    let verb = if end > now { "expires" } else { "expired" };
+    (end < now + WARNED_BEFORE_MS).then(|| format!("{whose} {verb} at {}", crate::timestamp::to_second(end)))
+}

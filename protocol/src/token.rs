@@ -1,8 +1,9 @@
-//! Tokens, with which programs authenticate over HTTP. The cluster stores only their hashes.
+//! Tokens, with which people and programs authenticate over HTTP, and revoked certificates. The cluster stores only the
+//! hashes of tokens.
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Path, TokenName};
+use crate::ids::{NodeName, Path, TokenName};
 use crate::role::Role;
 
 /// The most tokens in a cluster. Looking one up by its name visits all of them.
@@ -11,8 +12,10 @@ pub const MAX_TOKENS: usize = 1_000;
 pub const MAX_TOKEN_DAYS: u32 = 3_650;
 /// The life of a token in days, unless its creator chooses another one.
 pub const DEFAULT_TOKEN_DAYS: u32 = 30;
+/// The most names whose certificates can be revoked in a cluster.
+pub const MAX_REVOCATIONS: usize = 1_000;
 
-/// A change of the tokens.
+/// A change of who has access.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenChange {
     /// Adds a token. It replaces an expired token of the same name.
@@ -30,6 +33,30 @@ pub enum TokenChange {
     },
     /// Removes a token.
     Revoke(TokenName),
+    /// Refuses the certificates of a person or program that have been made until now.
+    RevokeCertificates {
+        /// The name in the certificates.
+        name: NodeName,
+        /// The time on the client, in milliseconds since the Unix epoch. The leader's time counts if it is later.
+        now: u64,
+    },
+}
+
+/// The revoked certificates of one name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Revocation {
+    /// The name in the certificates.
+    pub name: NodeName,
+    /// Those that were made until this time are refused. It counts milliseconds since the Unix epoch.
+    pub until: u64,
+}
+
+impl Revocation {
+    /// The revocation of the certificates of `name` that were made until `until`.
+    pub fn new(name: NodeName, until: u64) -> Self {
+        Self { name, until }
+    }
 }
 
 /// A token without its secret.
@@ -59,6 +86,8 @@ pub enum TokenRole {
     Viewer,
     /// May only send messages and ask for replies.
     Producer,
+    /// May read, restart, scale, drain and redrive.
+    Operator,
 }
 
 impl From<TokenRole> for Role {
@@ -67,6 +96,7 @@ impl From<TokenRole> for Role {
             TokenRole::Admin => Self::Admin,
             TokenRole::Viewer => Self::Viewer,
             TokenRole::Producer => Self::Producer,
+            TokenRole::Operator => Self::Operator,
         }
     }
 }

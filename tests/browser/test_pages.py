@@ -40,7 +40,7 @@ backoff = { base = "10ms", cap = "50ms" }
 """
 SCREENS = [(1280, "light"), (400, "dark")]
 MORE_SCREENS = [(1280, "dark"), (400, "light"), (800, "light"), (2000, "light"), (2000, "dark")]
-IN_THE_MANUAL = {"overview": "light", "child": "dark", "dead-letter": "light"}
+IN_THE_MANUAL = {"overview": "light", "child": "dark", "dead-letter": "light", "timeline": "light"}
 OVERFLOWS = "return [...document.querySelectorAll('html, .card, .scroll')].some(box => box.scrollWidth > box.clientWidth)"
 
 
@@ -81,6 +81,9 @@ def test_every_page_is_accessible_and_fits_the_screen(grove, page, pytestconfig)
         ("tree", "tree?path=/billing"),
         ("child", "tree?path=/shop/web/0"),
         ("log", "log?path=/shop"),
+        ("stored-log", "stored-log?path=/shop&text=query"),
+        ("timeline", "timeline?path=/shop&minutes=2"),
+        ("spec", "spec?path=/shop"),
         ("mailboxes", "mailboxes"),
         ("mailbox", "mailbox?path=/shop/orders"),
         ("dead-letter", "mailbox?path=/shop/orders", "order-1041"),

@@ -6,7 +6,8 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 27] = [
+const READING: [&str; 28] = [
+    "certs revoked",
     "spec t",
     "rebalance --dry-run",
     "tree",
@@ -36,7 +37,8 @@ const READING: [&str; 27] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 40] = [
+const CHANGING: [&str; 41] = [
+    "certs revoke till",
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -87,7 +89,8 @@ const PRODUCING: [&str; 5] = [
     "ask /t/fed hello --timeout 0s",
 ];
 /// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter, a message or a state.
-const OTHERS: [&str; 14] = [
+const OTHERS: [&str; 15] = [
+    "setup",
     "check",
     "certs renew",
     "completions",
@@ -114,7 +117,7 @@ mailbox = {}
 
 /// Runs `pando` as whoever `issue` made, against one node.
 #[track_caller]
-fn pando_as(cluster: &Cluster, holder: &str, node: &str, line: &str) -> Ran {
+pub fn pando_as(cluster: &Cluster, holder: &str, node: &str, line: &str) -> Ran {
     let identity = cluster.folder().join(holder).display().to_string();
     let mut words = vec!["--identity", &identity, "--endpoints", cluster.address(node)];
     words.extend(line.split(' '));

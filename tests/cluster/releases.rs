@@ -78,6 +78,47 @@ async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restr
     assert_eq!(said(&old.output().unwrap()), (Some(0), "text\n".into()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
+async fn a_cluster_that_holds_its_rules_goes_back_to_the_second_release() {
+    let old = second_release().join("pando-node");
+    let flags = vec!["--log-size".into(), "1".into()];
+    let mut cluster = Cluster::with(Options { program: Some(old.clone()), flags, ..Options::default() }).await;
+    cluster
+        .apply_once_rules_are_raised(
+            "name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}",
+        )
+        .await;
+    cluster.node("n1").set_flag("--hold-rules=6");
+    for node in ["n1", "n2", "n3"] {
+        upgrade(&mut cluster, node).await;
+    }
+    // The new build writes entries of many kinds, and enough of them for snapshots.
+    cluster.apply(CRASHING).await;
+    cluster.done(&["token", "create", "ci", "--role", "viewer"]);
+    std::fs::write(cluster.folder().join("lines"), format!("{}\n", "x".repeat(1_000)).repeat(3_000)).unwrap();
+    for step in
+        ["restart /t", "send /t/w --lines lines", "node drain n2", "node undrain n2", "send /t/w late --delay 1h"]
+    {
+        cluster.done(&step.split(' ').collect::<Vec<_>>());
+    }
+    assert!(said(&cluster.cli(&["certs", "revoke", "eve"])).1.contains("the cluster uses version 6"));
+    cluster.node("n1").remove_flag("--hold-rules=6");
+    for node in ["n3", "n2", "n1"] {
+        cluster.node(node).terminate();
+        cluster.node(node).wait_for_end();
+        cluster.node(node).set_program(old.clone());
+        cluster.node(node).start();
+        cluster.all_up().await;
+    }
+    cluster.whole("/t").await;
+    let look = async || cluster.ask(Query::Mailboxes(None)).await;
+    let is_complete =
+        |found: &Found| matches!(found, Found::Mailboxes(rows) if (rows[0].done, rows[0].scheduled) == (3_000, 1));
+    wait_until("all messages", SOON, look, is_complete).await;
+    assert!(cluster.done(&["token", "ls"]).contains("viewer"));
+}
+
 async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
     let mut cluster = Cluster::with(Options {
         program: Some(old.join("pando-node")),

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
-use pando_protocol::ids::ClusterId;
+use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep, TreeStep};
+use pando_protocol::ids::{ClusterId, Path};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
+use pando_supervision::mail::Mailbox;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
 use pando_tests::invariants;
@@ -181,4 +182,75 @@ fn a_new_tree_or_ten_idle_minutes_end_an_unfinished_restore() {
     world.apply(&tree("other", |_| {}, vec![permanent("a")]));
     assert!(take(&mut world, 7, &steps[2]).unwrap_err().contains("it has the tree /other"));
     assert_eq!((world.sim.cluster.restore, idle.sim.cluster.restore), (None, None));
+}
+
+fn tree_steps(state: &Cluster, tree: &str) -> Vec<RestoreAction> {
+    let step = |action| match action {
+        RestoreAction::Begin(summary) => TreeStep::Begin { rules: summary.rules, age_seconds: 60 },
+        RestoreAction::Add { after, piece } => TreeStep::Add { after, piece },
+        RestoreAction::Finish { pieces, .. } => TreeStep::Finish { pieces },
+        RestoreAction::Tree(_, step) => step,
+    };
+    steps(state).into_iter().map(|action| RestoreAction::Tree(tree.parse().unwrap(), step(action))).collect()
+}
+
+/// A cluster that runs another tree.
+fn busy() -> World {
+    let mut world = empty();
+    world.apply(&tree("other", |_| {}, vec![permanent("a")]));
+    world
+}
+
+#[test]
+fn one_tree_arrives_stopped_beside_others_and_keeps_the_stops_of_its_children() {
+    let (old, mut world) = (used().sim.cluster, busy());
+    let before = world.sim.cluster.clone();
+    tree_steps(&old, "t").iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    let after = world.sim.cluster.clone();
+    assert!(after.member(&path("/t")).unwrap().is_held() && world.run("/t/a").is_none() && after.restore.is_none());
+    assert_eq!((after.head.now, after.run(&path("/other/a"))), (before.head.now, before.run(&path("/other/a"))));
+    assert!(after.head.next_incarnation > old.head.next_incarnation + 1_000_000);
+    change(&mut world, Change::Start(path("/t"))).unwrap();
+    assert!(world.run("/t/a").is_some() && world.run("/t/b").is_none());
+}
+
+#[test]
+fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
+    let (old, mut world) = (used().sim.cluster, busy());
+    assert!(take(&mut world, 7, &tree_steps(&old, "other")[0]).unwrap_err().contains("delete it first"));
+    let members = world.sim.cluster.members.clone();
+    let refusal = tree_steps(&old, "typo").iter().find_map(|step| take(&mut world, 7, step).err());
+    assert!(refusal.unwrap().contains("has no tree /typo") && world.sim.cluster.members == members);
+}
+
+#[test]
+fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
+    let mut messages = 0;
+    for seed in 1..=if pando_tests::rules::is_long_run() { 300 } else { 24 } {
+        let log = match seed % 4 {
+            0 => policies::run(seed, 150).unwrap().log,
+            1 => generator::run_upgraded(seed, 150, 0).unwrap().log,
+            _ => pando_tests::mail::drive::play(seed, 300).unwrap().log,
+        };
+        let mut state = Cluster::default();
+        for (index, (stamp, command)) in log.into_iter().enumerate().take(400) {
+            apply(&mut state, stamp, command);
+            let saved = (index % 20 == 19).then(|| backup::portable(state.clone(), 0));
+            for (saved, tree) in saved.iter().flat_map(|saved| saved.trees.keys().map(move |tree| (saved, tree))) {
+                println!("seed {seed}, command {index}, tree {tree}");
+                let mut world = busy();
+                tree_steps(&state, tree.as_str()).iter().for_each(|step| take(&mut world, 7, step).unwrap());
+                assert!(world.sim.cluster.members.iter().all(|(at, one)| at.tree() != *tree || one.run().is_none()));
+                for (at, mailbox) in saved.mail.iter().filter(|(at, one)| at.tree() == *tree && one.sweeps.is_empty()) {
+                    let count = |one: &Mailbox| one.messages.len() + one.dead.len();
+                    assert_eq!(world.sim.cluster.mailbox(at).map_or(0, count), count(mailbox), "{at}");
+                    messages += count(mailbox);
+                }
+                change(&mut world, Change::Start(Path::root(tree))).unwrap();
+                world.sim.now = world.sim.now.max(next_deadline(&world.sim.cluster).unwrap_or_default());
+                force(&mut world, Command::Tick).unwrap();
+            }
+        }
+    }
+    assert!(messages > 100, "only {messages} messages were restored");
 }

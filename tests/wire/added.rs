@@ -17,6 +17,7 @@ use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
 use pando_supervision::mail::{self, EventThrottle, Failures, Mailbox, Worker};
 use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::restore::{BackupMoment, RestoreProgress};
 use pando_supervision::state::suspicion::{FatalRun, LossEvidence, LossWatch};
 use serde::Serialize;
 
@@ -76,6 +77,8 @@ pub fn compare(golden: &mut Golden) {
         line(41, |of: Exit| of.probe_failure, Some(text())),
         line(60, |of: Head| of.message_numbers, 300),
         line(310, |of: Head| of.cluster_id, Some(pando_protocol::ids::ClusterId(300))),
+        line(206, |of: Head| of.revoked, [("eve".parse::<NodeName>().unwrap(), 300_u64)].into_iter().collect()),
+        line(190, |of: RestoreProgress| of.of_tree, Some(BackupMoment { begun: time, age: time * 2 })),
         line(61, |of: Mailbox| of.throttle, throttle),
         line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
         line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4, scheduled: 0 }),
@@ -244,6 +247,8 @@ fn of_deploys(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         let destination = Some(Destination { node: "n1".parse().unwrap(), files });
         line(428, |of: Run| of.plan, Some(Box::new(RunPlan { wish, destination })))
     };
+    let revoked = EventFacts::CertificatesRevoked { name: "eve".parse().unwrap() };
+    golden.values("AccessEvents", &[revoked, EventFacts::TreeRestored { messages: 300, dead_letters: 2 }]);
     golden.values("Rebalance", &[StopReason::Rebalance]);
     golden.values("SpareEvents", &[EventFacts::SpareAdded, EventFacts::SpareRemoved]);
     vec![

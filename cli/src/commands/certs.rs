@@ -1,5 +1,7 @@
 //! `pando certs`: a cluster's own CA, and the certificates of its nodes and of whoever asks them.
 
+mod running;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use pando_protocol::client::certs::{Authority, CertsError, Issued};
 use pando_protocol::client::identity::Role;
 use pando_protocol::ids::NodeName;
 
+use crate::connection::Reading;
 use crate::context::{Context, Contexts, Environment, Target};
 use crate::exit::Failure;
 use crate::{output, values};
@@ -34,6 +37,12 @@ pub struct CertsCommand {
     /// Make a certificate for an admin. Default folder: admin beside the CA's folder
     #[arg(long, value_name = "DIR", num_args = 0..=1, value_parser = values::folder())]
     admin: Option<Option<PathBuf>>,
+    /// Make an admin's certificate under a person's own name, which events then show; repeatable
+    #[arg(long = "named-admin", value_name = "NAME[=DIR]", value_parser = holder)]
+    named_admins: Vec<Holder>,
+    /// Make a certificate for an operator, who can restart, scale, drain and redrive, but not apply specs; repeatable
+    #[arg(long = "operator", value_name = "NAME[=DIR]", value_parser = holder)]
+    operators: Vec<Holder>,
     /// Make a certificate for a viewer, who can read everything but change nothing; repeatable
     #[arg(long = "viewer", value_name = "NAME[=DIR]", value_parser = holder)]
     viewers: Vec<Holder>,
@@ -46,7 +55,7 @@ pub struct CertsCommand {
 
 /// How long new certificates are valid.
 #[derive(Debug, Clone, Copy, Args)]
-struct Validity {
+pub struct Validity {
     /// How many days new certificates are valid; 90d, 12w and 1y work too
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = days)]
     days: u32,
@@ -63,9 +72,19 @@ enum CertsVerb {
         /// Folders with a certificate from this CA; default: all such folders beside or inside the CA's folder
         #[arg(value_name = "DIR")]
         folders: Vec<PathBuf>,
+        /// Also renew the certificates of all running nodes, over the network. They keep their keys
+        #[arg(long)]
+        nodes: bool,
         #[command(flatten)]
         validity: Validity,
     },
+    /// Locks out all certificates of a person or program that have been made until now; nothing has to stop
+    Revoke {
+        /// The name in the certificates, as `pando events` shows it
+        name: NodeName,
+    },
+    /// Lists the revoked certificates
+    Revoked(Reading),
 }
 
 /// Who gets a certificate, and the folder for it.
@@ -80,9 +99,22 @@ impl CertsCommand {
     ///
     /// # Errors
     /// A name does not fit, a folder holds something else, or a file cannot be written.
-    pub fn run(mut self, target: &Target) -> Result<(), Failure> {
+    pub async fn run(mut self, target: &Target) -> Result<(), Failure> {
         match (self.verb.take(), self.ca.take()) {
-            (Some(CertsVerb::Renew { ca, folders, validity }), _) => renew(&ca, folders, validity.duration()),
+            (Some(CertsVerb::Renew { ca, folders, nodes: false, validity }), _) => {
+                renew(&ca, folders, validity.duration())
+            }
+            (Some(CertsVerb::Renew { ca, mut folders, nodes: true, validity }), _) => {
+                let authority = Authority::open(&ca).map_err(failure)?.with_validity(validity.duration());
+                if folders.is_empty() {
+                    folders = running::without_revoked(&authority, held_beside(&ca, &authority)?, target).await;
+                }
+                // The folders come first, because the admin's own certificate may have expired.
+                renew_folders(&authority, &folders)?;
+                running::renew_nodes(&authority, target).await
+            }
+            (Some(CertsVerb::Revoke { name }), _) => running::revoke(name, target).await,
+            (Some(CertsVerb::Revoked(reading)), _) => running::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
             (None, None) => Err(Failure::usage(anyhow!("--ca DIR is missing: the folder of the CA"))),
         }
@@ -103,7 +135,13 @@ impl CertsCommand {
         let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
         report(&format!("CA of cluster {}", authority.cluster()), ca, done)?;
         let beside = ca.parent().map(Path::to_owned).unwrap_or_default();
-        let named = [(Role::Node, &self.nodes), (Role::Viewer, &self.viewers), (Role::Producer, &self.producers)];
+        let named = [
+            (Role::Node, &self.nodes),
+            (Role::Admin, &self.named_admins),
+            (Role::Operator, &self.operators),
+            (Role::Viewer, &self.viewers),
+            (Role::Producer, &self.producers),
+        ];
         for (role, holders) in named {
             for Holder { name, folder } in holders {
                 let folder = folder.clone().unwrap_or_else(|| beside.join(name.as_str()));
@@ -120,21 +158,32 @@ impl CertsCommand {
 }
 
 impl Validity {
-    fn duration(self) -> Duration {
+    /// The time for which a new certificate is valid.
+    pub fn duration(self) -> Duration {
         Duration::from_secs(u64::from(self.days) * 24 * 3600)
     }
 }
 
-/// Renews all or nothing as far as can be known before: every folder is looked at before the first one is written.
 fn renew(ca: &Path, mut folders: Vec<PathBuf>, validity: Duration) -> Result<(), Failure> {
     let authority = Authority::open(ca).map_err(failure)?.with_validity(validity);
     if folders.is_empty() {
         folders = held_beside(ca, &authority)?;
     }
-    for folder in &folders {
+    if folders.is_empty() {
+        return Err(Failure::failed(anyhow!(
+            "no folder beside {} holds a certificate that this CA made: name the folders to renew",
+            ca.display()
+        )));
+    }
+    renew_folders(&authority, &folders)
+}
+
+/// Checks every folder before it writes the first one.
+fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Result<(), Failure> {
+    for folder in folders {
         authority.holder(folder).map_err(failure)?;
     }
-    for folder in &folders {
+    for folder in folders {
         let holder = authority.renew(folder).map_err(failure)?;
         output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))?;
     }
@@ -154,18 +203,12 @@ fn held_beside(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure
             }
         }
     }
-    if found.is_empty() {
-        return Err(Failure::failed(anyhow!(
-            "no folder beside {} holds a certificate that this CA made: name the folders to renew",
-            ca.display()
-        )));
-    }
     found.sort();
     Ok(found)
 }
 
 /// The name in the certificates of admins.
-const ADMIN: &str = "admin";
+pub const ADMIN: &str = "admin";
 
 /// [`ADMIN`] as a name.
 ///
@@ -191,7 +234,11 @@ pub fn failure(error: CertsError) -> Failure {
     }
 }
 
-fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
+/// Says whether a CA or certificate was made.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
     let did = match done {
         Issued::Made => "made",
         Issued::AlreadyThere => "was there",
@@ -199,7 +246,11 @@ fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
     output::emit(&format!("{did:<9}  {what}: {}\n", folder.display()))
 }
 
-fn remember(target: &Target, cluster: &str, identity: &Path) -> Result<(), Failure> {
+/// Writes the context for the endpoints in `target`.
+///
+/// # Errors
+/// The file of contexts cannot be written.
+pub fn remember(target: &Target, cluster: &str, identity: &Path) -> Result<(), Failure> {
     let file = Environment::of_process().context_file()?;
     let name = target.context.as_deref().unwrap_or(cluster);
     let identity = std::path::absolute(identity).map_err(Failure::failed)?;
@@ -232,6 +283,12 @@ mod tests {
 
     use super::*;
 
+    impl CertsCommand {
+        fn make_now(self, target: &Target) -> Result<(), Failure> {
+            futures_util::FutureExt::now_or_never(self.run(target)).expect("making certificates needs no cluster")
+        }
+    }
+
     fn certs(folder: &Path) -> CertsCommand {
         let nodes = vec![holder("n1").unwrap(), holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap()];
         let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
@@ -242,6 +299,8 @@ mod tests {
             cluster: Some("grove".into()),
             nodes,
             admin: Some(None),
+            named_admins: Vec::new(),
+            operators: Vec::new(),
             viewers,
             producers,
             validity,
@@ -251,11 +310,11 @@ mod tests {
     #[test]
     fn certificates_are_made_beside_the_ca_unless_a_folder_is_named_and_kept_when_there() {
         let folder = tempfile::tempdir().unwrap();
-        certs(folder.path()).run(&Target::default()).unwrap();
+        certs(folder.path()).make_now(&Target::default()).unwrap();
         let certificate = |name: &str| std::fs::read(folder.path().join(name).join("cert.pem")).unwrap();
         let names = ["n1", "elsewhere", "admin", "eve", "till"];
         let made = names.map(certificate);
-        certs(folder.path()).run(&Target::default()).unwrap();
+        certs(folder.path()).make_now(&Target::default()).unwrap();
         assert_eq!(made, names.map(certificate));
         let role = |name: &str| Identity::load(&folder.path().join(name)).unwrap().role();
         assert_eq!(names.map(role), [Role::Node, Role::Node, Role::Admin, Role::Viewer, Role::Producer]);
@@ -264,9 +323,9 @@ mod tests {
     #[test]
     fn an_existing_ca_gives_the_name_of_the_cluster() {
         let folder = tempfile::tempdir().unwrap();
-        certs(folder.path()).run(&Target::default()).unwrap();
+        certs(folder.path()).make_now(&Target::default()).unwrap();
         let later = CertsCommand { cluster: None, nodes: vec![holder("n4").unwrap()], ..certs(folder.path()) };
-        later.run(&Target::default()).unwrap();
+        later.make_now(&Target::default()).unwrap();
         assert_eq!(Identity::load(&folder.path().join("n4")).unwrap().cluster(), "grove");
     }
 
@@ -274,7 +333,7 @@ mod tests {
     fn a_context_without_an_identity_is_refused_before_anything_is_made() {
         let folder = tempfile::tempdir().unwrap();
         let target = Target { endpoints: vec!["127.0.0.1:7600".into()], ..Target::default() };
-        let failure = CertsCommand { admin: None, ..certs(folder.path()) }.run(&target).unwrap_err();
+        let failure = CertsCommand { admin: None, ..certs(folder.path()) }.make_now(&target).unwrap_err();
         assert_eq!(failure.code, Some(crate::exit::Code::Usage));
         assert!(!folder.path().join("ca").exists());
     }
@@ -283,8 +342,10 @@ mod tests {
     fn renewing_finds_what_lies_beside_the_ca_and_takes_the_folders_that_are_named() {
         let folder = tempfile::tempdir().unwrap();
         let (all, foreign) = (certs(folder.path()), tempfile::tempdir().unwrap());
-        all.run(&Target::default()).unwrap();
-        CertsCommand { nodes: vec![holder("n9").unwrap()], ..certs(foreign.path()) }.run(&Target::default()).unwrap();
+        all.make_now(&Target::default()).unwrap();
+        CertsCommand { nodes: vec![holder("n9").unwrap()], ..certs(foreign.path()) }
+            .make_now(&Target::default())
+            .unwrap();
         std::fs::rename(foreign.path().join("n9"), folder.path().join("n9")).unwrap();
         let ca = folder.path().join("ca");
         let names = ["n1", "elsewhere", "admin", "eve", "till", "n9"];

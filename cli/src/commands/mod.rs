@@ -31,6 +31,7 @@ pub mod run;
 pub mod scale;
 pub mod schedule;
 pub mod send;
+pub mod setup;
 pub mod spawn;
 pub mod spec;
 pub mod start;

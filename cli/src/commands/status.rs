@@ -31,6 +31,7 @@ impl StatusCommand {
             connection.connect().await?;
             let (cluster, nodes, trees, troubles) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness), connection.troubles())?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
+            let troubles = troubles.into_iter().chain(connection.own_trouble(&view.answered_by)).collect();
             let cluster = ClusterJson::from(cluster.value).with_troubles(troubles);
             Ok(StatusJson { cluster, nodes: nodes.value, trees: trees.value, view })
         })

@@ -45,7 +45,7 @@ enum TokenVerb {
 struct TokenCreation {
     /// Name of the token, which events show
     name: TokenName,
-    /// What the token allows: admin, viewer or producer
+    /// What the token allows: admin, operator, viewer or producer
     #[arg(long, value_parser = role)]
     role: TokenRole,
     /// Allow only requests about this path and what lies below it
@@ -136,9 +136,9 @@ fn render(tokens: &[TokenRow]) -> String {
 }
 
 fn role(text: &str) -> Result<TokenRole, String> {
-    let mut roles = [TokenRole::Admin, TokenRole::Viewer, TokenRole::Producer].into_iter();
+    let mut roles = [TokenRole::Admin, TokenRole::Operator, TokenRole::Viewer, TokenRole::Producer].into_iter();
     let found = roles.find(|role| Role::from(*role).as_str().eq_ignore_ascii_case(text.trim()));
-    found.ok_or_else(|| "expected admin, viewer or producer".into())
+    found.ok_or_else(|| "expected admin, operator, viewer or producer".into())
 }
 
 fn days(text: &str) -> Result<u32, String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
-use pando_protocol::token::{TokenHash, TokenRefusal};
+use pando_protocol::token::TokenRefusal;
 use tokio::time::{Instant, sleep};
 
 use super::answered::{Answered, EncodedAnswer, LARGE, mismatch};
@@ -25,8 +25,8 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 const REQUEST_COPIES: u64 = 3;
 /// What a request takes in memory whatever its size.
 const REQUEST_OVERHEAD: u64 = 8 << 10;
-/// A stream ends at most this long after its token has expired or was revoked.
-const TOKEN_CHECK_EVERY: Duration = Duration::from_secs(5);
+/// A stream ends at most this long after its token has expired, or its token or certificate was revoked.
+const ACCESS_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 impl Api {
     /// Answers a call. Every transport translates to and from this function.
@@ -38,16 +38,17 @@ impl Api {
         if caller.role == Role::Node {
             self.accept_relayed(caller)?;
         }
+        self.ensure_may_call(caller, &call).await?;
         caller.sign(&mut call);
         if !call.is_stream() {
             return self.answer_once(call).await.map_err(|refusal| self.peers.affiliation().explain(refusal));
         }
-        let (api, token) = (self.clone(), caller.token);
+        let (api, holder) = (self.clone(), caller.clone());
         Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
             tokio::select! {
                 biased;
                 ended = api.stream(call, &sink) => ended,
-                () = api.until_invalid(token) => Err(Rejection::from(TokenRefusal::Invalid).into()),
+                refusal = api.until_invalid(&holder) => Err(refusal.into()),
             }
         })))
     }
@@ -145,12 +146,19 @@ impl Api {
         }
     }
 
-    async fn until_invalid(&self, token: Option<TokenHash>) {
-        let Some(hash) = token else { return std::future::pending().await };
+    async fn until_invalid(&self, caller: &Caller) -> Rejection {
+        if caller.role == Role::Node {
+            return std::future::pending().await;
+        }
         loop {
-            sleep(TOKEN_CHECK_EVERY).await;
-            if let Ok(None) = self.valid_token(hash).await {
-                return;
+            sleep(ACCESS_CHECK_EVERY).await;
+            if let Err(refusal) = self.ensure_not_revoked(caller).await {
+                return refusal;
+            }
+            if let Some(hash) = caller.token
+                && let Ok(None) = self.valid_token(hash).await
+            {
+                return TokenRefusal::Invalid.into();
             }
         }
     }
@@ -182,6 +190,7 @@ impl Api {
             Call::Task(call) => Box::pin(self.task_call(call)).await,
             Call::Transfer { .. } | Call::Members(_) => self.operate(call).await,
             Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
+            Call::Certificate { node, new } => Box::pin(self.certificate(node, new)).await,
             Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
             }

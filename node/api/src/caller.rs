@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::added;
-use pando_protocol::client::identity::{PeerName, Role};
+use pando_protocol::client::identity::{self, PeerName, Role};
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
@@ -16,6 +16,7 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use super::Api;
 use super::answered::mismatch;
 use super::forward::no_leader;
+use crate::transport::IncomingStream;
 
 /// Who makes a call. A transport has verified it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,17 +29,24 @@ pub struct Caller {
     pub within: Option<Path>,
     /// The token that the caller showed.
     pub token: Option<TokenHash>,
+    /// When the certificate of a person or program was made. It is `None` for a node or a token.
+    pub certified: Option<u64>,
 }
 
 impl Caller {
     /// A caller without a token.
     pub fn new(name: NodeName, role: Role) -> Self {
-        Self { name, role, within: None, token: None }
+        Self { name, role, within: None, token: None, certified: None }
+    }
+
+    /// The holder of a certificate. `made_at` says when that was made.
+    pub fn certified(peer: &PeerName, made_at: impl FnOnce() -> u64) -> Self {
+        Self { certified: (peer.role != Role::Node).then(made_at), ..Self::new(peer.name.clone(), peer.role) }
     }
 
     fn holding(token: &TokenRow, hash: TokenHash) -> Self {
         let name = token.name.as_str().parse().expect("all names follow the same rule");
-        Self { name, role: token.role.into(), within: token.path.clone(), token: Some(hash) }
+        Self { name, role: token.role.into(), within: token.path.clone(), token: Some(hash), certified: None }
     }
 
     /// The name for which replies are kept. A token does not share them with a certificate or an earlier token of its name.
@@ -63,6 +71,9 @@ impl Caller {
             | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
             }
+            Call::Certificate { node, new: Some(_) } => {
+                return tracing::info!(by = %self, %node, "an operator renews the certificate of a node");
+            }
             _ => return,
         };
         for write in writes {
@@ -72,9 +83,9 @@ impl Caller {
     }
 }
 
-impl From<&PeerName> for Caller {
-    fn from(peer: &PeerName) -> Self {
-        Self::new(peer.name.clone(), peer.role)
+impl From<&IncomingStream> for Caller {
+    fn from(stream: &IncomingStream) -> Self {
+        Self::certified(&stream.peer, || identity::peer_made_at(&stream.connection))
     }
 }
 

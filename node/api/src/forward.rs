@@ -185,7 +185,7 @@ impl Api {
             Call::Members(change) => self.change_members_here(control, change).await,
             // Each is asked for by itself.
             Call::Writes(_) => Led::NotLeader,
-            Call::Files(_) | Call::Task(_) => Led::NotLeader,
+            Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => Led::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
             Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Led::NotLeader,
         }

@@ -1,15 +1,16 @@
 //! Lets the web page make its own reports from the state, with the permissions, freshness and queue of any long read.
 
+use pando_protocol::human;
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::trouble::Trouble;
 use pando_supervision::Cluster;
 
 use super::read::as_of_now;
-use super::{Api, Caller, reports};
+use super::{Api, Caller, reports, token_troubles};
 use crate::control::Control;
 
-/// The permission to read the whole state of this voter.
+/// Access to the state of this voter. Whoever holds it must show a caller only what lies within its path.
 pub struct Inspection<'a> {
     api: &'a Api,
     control: &'a Control,
@@ -18,13 +19,14 @@ pub struct Inspection<'a> {
 }
 
 impl Api {
-    /// Opens the state for a caller who may read all trees.
+    /// Opens the state for a caller who may read.
     ///
     /// # Errors
     /// The caller may not, this node is not a voter, or it cannot catch up with the leader.
     pub async fn inspect(&self, caller: &Caller, freshness: Freshness) -> Result<Inspection<'_>, Rejection> {
-        caller.may(&Call::Read { query: Query::Tree(None), freshness })?;
+        caller.may(&Call::Read { query: Query::Tree(caller.within.clone()), freshness })?;
         let control = self.own_state()?;
+        self.ensure_not_revoked(caller).await?;
         let view = match freshness {
             Freshness::Linearizable => self.catch_up(control, freshness).await?,
             Freshness::Stale => self.view(control, false),
@@ -56,7 +58,8 @@ impl Inspection<'_> {
 
     /// The troubles that this voter knows of.
     pub fn troubles(&self) -> Vec<Trouble> {
-        self.api.troubles.all()
+        let tokens = token_troubles::find(&self.control.published.borrow().cluster, &self.api.own, human::now());
+        [self.api.troubles.all(), tokens].concat()
     }
 
     /// The state.

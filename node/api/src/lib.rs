@@ -16,6 +16,7 @@ mod answer;
 mod answered;
 mod backup;
 mod caller;
+mod certificates;
 mod changes;
 mod confirm;
 mod events;
@@ -42,7 +43,9 @@ pub mod reports;
 mod serve;
 mod signal;
 mod task_streams;
+mod token_troubles;
 mod transfer;
+mod trends;
 mod upgrade;
 mod versions;
 mod write;
@@ -64,12 +67,14 @@ pub use self::answer::REQUEST_LIMIT;
 pub use self::answered::{Answered, LARGE, mismatch};
 pub use self::backup::encode_backup;
 pub use self::caller::Caller;
+pub use self::certificates::KnownRevocations;
 pub use self::changes::IdleWriters;
 pub use self::inspect::Inspection;
 pub use self::items::ItemStream;
 pub use self::long_reads::LongReads;
 pub use self::node_socket::NodeSocket;
 pub use self::permissions::may_open;
+pub use self::trends::Trends;
 use crate::control::Control;
 use crate::directory::Directory;
 use crate::freshness::FreshnessTracker;
@@ -125,6 +130,10 @@ pub struct Api {
     pub unserved: UnservedAddresses,
     /// The troubles that this node knows of.
     pub troubles: Troubles,
+    /// The revoked certificates, if this node holds no state.
+    pub revocations: KnownRevocations,
+    /// The samples of the last hour. Only a voter has any.
+    pub trends: Trends,
 }
 
 impl Api {

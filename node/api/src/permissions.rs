@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `node` | once it has joined, everything; it alone may open what is between nodes |
 //! | `admin` | ask for everything |
+//! | `operator` | read, and start, stop, scale, signal and move what is there; pause and redrive |
 //! | `viewer` | read: trees, nodes, reasons, history, events, logs, mailboxes, dead letters |
 //! | `producer` | put messages into mailboxes, and wait for the replies to its own |
 //!
@@ -24,15 +25,16 @@ use pando_protocol::token::TokenRefusal;
 use super::Caller;
 
 /// What a request does.
-// The later, the more is at stake: several changes at once need what the last of theirs needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Deed {
     /// It looks at something, and leaves it as it is.
     Look,
     /// It puts messages into a mailbox, or asks what became of one.
     Produce,
-    /// It changes what runs, or where it runs, or who leads, or who votes, or what becomes of messages.
+    /// It changes whether or where the programs of a spec run, or delivers messages again. It loses no data.
     Operate,
+    /// It can run another program, delete data, read secrets or change who has access.
+    Administer,
 }
 
 /// Whether a peer with this role may open this channel.
@@ -55,7 +57,10 @@ impl Caller {
     /// # Errors
     /// The role or the path does not allow it, or the call asks for the reply of another client.
     pub fn may(&self, call: &Call) -> Result<(), Rejection> {
-        self.check_role(deed(call))?;
+        match call.writes() {
+            [] => self.check_role(deed(call))?,
+            writes => writes.iter().try_for_each(|write| self.check_role(deed_of(&write.change)))?,
+        }
         if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
             let why = format!("{self} allows only requests about {within} and what lies below it");
             return Err(TokenRefusal::Insufficient(why).into());
@@ -96,12 +101,16 @@ impl Caller {
     fn check_role(&self, deed: Deed) -> Result<(), Rejection> {
         let needed = match (self.role, deed) {
             // A node passes on what a client asked it, after it decided here itself.
-            (Role::Node | Role::Admin, _) | (Role::Viewer, Deed::Look) | (Role::Producer, Deed::Produce) => {
+            (Role::Node | Role::Admin, _)
+            | (Role::Viewer | Role::Operator, Deed::Look)
+            | (Role::Operator, Deed::Operate)
+            | (Role::Producer, Deed::Produce) => {
                 return Ok(());
             }
             (_, Deed::Look) => "viewer or admin",
             (_, Deed::Produce) => "producer or admin",
-            (_, Deed::Operate) => "admin",
+            (_, Deed::Operate) => "admin or operator",
+            (_, Deed::Administer) => "admin",
         };
         let yours = self.role.as_str();
         Err(match self.token {
@@ -199,6 +208,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Transfer { .. }
         | Call::Files(_)
         | Call::Task(_)
+        | Call::Certificate { .. }
         | Call::Members(_) => Vec::new(),
     }
 }
@@ -245,6 +255,7 @@ fn deed(call: &Call) -> Deed {
             | Query::Cluster
             | Query::ClusterId
             | Query::Members
+            | Query::Revocations
             | Query::Diff(_)
             | Query::Settled(_)
             | Query::Deployment(_)
@@ -259,48 +270,49 @@ fn deed(call: &Call) -> Deed {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
-            Query::Tokens(_) | Query::Spec { with_secrets: true, .. } => Deed::Operate,
+            Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => Deed::Administer,
         },
         // Files may hold secrets, so a viewer cannot read them either.
-        Call::Files(_) => Deed::Operate,
+        Call::Files(_) => Deed::Administer,
         // Whoever reads the output takes it away from the client of the task.
-        Call::Task(_) => Deed::Operate,
+        Call::Task(_) => Deed::Administer,
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
         // A backup contains the secrets in specs.
-        Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Deed::Operate,
-        Call::Write(_) | Call::Writes(_) => {
-            call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
-        }
-        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } | Call::Members(_) => Deed::Operate,
+        Call::Backup | Call::StaleBackup => Deed::Administer,
+        Call::Upgrade { .. } | Call::Members(_) | Call::Certificate { .. } => Deed::Administer,
+        // Each write is checked by itself, so this counts only for an empty list.
+        Call::Write(_) | Call::Writes(_) => Deed::Produce,
+        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } => Deed::Operate,
     }
 }
 
 fn deed_of(change: &Change) -> Deed {
     match change.operation() {
+        Operation::Start(_)
+        | Operation::Stop(_)
+        | Operation::Restart(_)
+        | Operation::Quarantine(_)
+        | Operation::Drain(_)
+        | Operation::Undrain(_)
+        | Operation::Job(..)
+        | Operation::Scale { .. }
+        | Operation::Planned(PlannedChange::Move(_))
+        | Operation::Pause(_)
+        | Operation::Resume(_)
+        | Operation::Redrive { .. } => Deed::Operate,
         Operation::Apply(..)
         | Operation::Delete(..)
         | Operation::Revert { .. }
-        | Operation::Start(_)
-        | Operation::Stop(_)
-        | Operation::Restart(_)
-        | Operation::Drain(_)
-        | Operation::Undrain(_)
         | Operation::Restore(_)
         | Operation::RemoveNode { .. }
-        | Operation::Quarantine(_)
-        | Operation::Job(..)
-        | Operation::Scale { .. }
         | Operation::OnDemand(_)
         | Operation::Planned(_)
         | Operation::Token(_)
-        | Operation::Pause(_)
-        | Operation::Resume(_)
-        | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
         | Operation::DeleteStates { .. }
         | Operation::PurgeMessages { .. }
-        | Operation::PurgeWaiting(_) => Deed::Operate,
+        | Operation::PurgeWaiting(_) => Deed::Administer,
         Operation::Send { .. } => Deed::Produce,
     }
 }
@@ -342,8 +354,37 @@ mod tests {
             assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");
         }
         for call in operations() {
-            let refused = Rejection::Forbidden { needed: "admin".into(), yours: "viewer".into() };
+            let needed = if matches!(call, Call::Members(_)) { "admin" } else { "admin or operator" };
+            let refused = Rejection::Forbidden { needed: needed.into(), yours: "viewer".into() };
             assert_eq!(may(Role::Viewer, &call), Err(refused), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn an_operator_steers_what_is_there_and_cannot_hide_another_change_in_a_batch() {
+        let path: Path = "/shop/web".parse().unwrap();
+        let write = |change| Write { change, ..crate::tests::write() };
+        let allowed = [
+            Change::Restart(path.clone()),
+            Change::Scale { pool: path.clone(), count: 3 },
+            Change::Drain("n1".parse().unwrap()),
+            Change::Redrive { from: path.clone(), letters: Default::default(), rate: None },
+        ];
+        assert_eq!(may(Role::Operator, &Call::Writes(allowed.clone().map(write).into())), Ok(()));
+        assert_eq!(may(Role::Operator, &look()), Ok(()));
+        let refused = [
+            crate::tests::write().change,
+            Change::Delete(path.tree()),
+            Change::Revert { tree: path.tree(), to: None, leftover: Default::default() },
+            Change::PurgeWaiting(path.clone()),
+            Change::send(path, vec![NewMessage::of("hello")], None),
+        ];
+        for change in refused {
+            let batch = Call::Writes(vec![write(allowed[0].clone()), write(change.clone())]);
+            assert!(may(Role::Operator, &batch).is_err(), "{change:?}");
+        }
+        for call in [Call::Backup, Call::Read { query: Query::AllTokens, freshness: Freshness::Stale }] {
+            assert!(may(Role::Operator, &call).is_err(), "{call:?}");
         }
     }
 
@@ -419,7 +460,7 @@ mod tests {
         let between_nodes =
             [Channel::Session, Channel::RaftAppend, Channel::RaftCall, Channel::Peer, Channel::Lease, Channel::Mail];
         for channel in between_nodes {
-            let who: Vec<Role> = Role::ALL.into_iter().filter(|role| may_open(*role, channel)).collect();
+            let who: Vec<Role> = Role::KNOWN.iter().copied().filter(|role| may_open(*role, channel)).collect();
             assert_eq!(who, [Role::Node], "{channel:?}");
         }
     }

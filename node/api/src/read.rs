@@ -81,7 +81,8 @@ impl Api {
         Ok(match query {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
             Query::Troubles => {
-                Found::Troubles([self.troubles.all(), super::mail_troubles::find(&cluster, &self.own)].concat())
+                let tokens = super::token_troubles::find(&cluster, &self.own, pando_protocol::human::now());
+                Found::Troubles([self.troubles.all(), super::mail_troubles::find(&cluster, &self.own), tokens].concat())
             }
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),

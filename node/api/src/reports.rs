@@ -4,6 +4,7 @@ use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::token::{Revocation, TokenRole, TokenRow};
 use pando_supervision::placement::balance;
 use pando_supervision::{Cluster, mail, report, tree::specs};
 
@@ -80,11 +81,16 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::Tokens(Some(hash)) => {
             Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
         }
+        Query::AllTokens => Found::Tokens(tokens(cluster)),
         Query::Tokens(None) => {
-            let mut tokens: Vec<_> = cluster.tokens.values().map(|token| (**token).clone()).collect();
-            tokens.sort_by(|one, other| one.name.cmp(&other.name));
+            let mut tokens = tokens(cluster);
+            let operators = tokens.iter_mut().filter(|token| token.role == TokenRole::Operator);
+            operators.for_each(|token| token.role = TokenRole::Admin);
             Found::Tokens(tokens)
         }
+        Query::Revocations => Found::Revocations(
+            cluster.head.revoked.iter().map(|(name, until)| Revocation::new(name.clone(), *until)).collect(),
+        ),
         Query::Diff(spec) => {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
             Found::Differences(specs::differences(cluster, &spec)?)
@@ -93,6 +99,12 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
         }
     })
+}
+
+fn tokens(cluster: &Cluster) -> Vec<TokenRow> {
+    let mut tokens: Vec<_> = cluster.tokens.values().map(|token| (**token).clone()).collect();
+    tokens.sort_by(|one, other| one.name.cmp(&other.name));
+    tokens
 }
 
 /// Whether the answer takes long to make.
@@ -133,7 +145,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
-        Query::ClusterId | Query::Troubles => false,
+        Query::ClusterId | Query::Troubles | Query::AllTokens | Query::Revocations => false,
     }
 }
 

@@ -21,6 +21,7 @@ use crate::memory::Reserved;
 use crate::memory::capacity::{Capacity, weight};
 use crate::peer::{PeerAnswer, PeerCall};
 use crate::read_queue::Busy;
+use crate::threads::Pool;
 use crate::transport::IncomingStream;
 
 /// A client has this long to take an answer, and one more second for each [`LARGE`] bytes of it.
@@ -33,9 +34,9 @@ impl Api {
             Ok(received) => received,
             Err(refusal) => return deliver(encoded(&Err(readable(refusal, &stream))), stream).await,
         };
-        let (is_stream, pool) = (call.is_stream(), pool_of(&call));
+        let (is_stream, pool, caller) = (call.is_stream(), pool_of(&call), Caller::from(&stream));
         let answered = match &reserved {
-            Ok(_) => self.answer(&Caller::from(&stream.peer), call).await,
+            Ok(_) => self.answer(&caller, call).await,
             Err(busy) => Err(busy.clone()),
         };
         match answered {
@@ -111,6 +112,15 @@ impl Api {
             }
             PeerCall::Task(call) => PeerAnswer::Led(self.task_call_here(call).await),
             PeerCall::Replies => return Box::pin(self.watch_for_peer(stream)).await,
+            PeerCall::Certificate(new) => PeerAnswer::Led(self.own_certificate(new).await),
+            PeerCall::Sample(sample) => {
+                self.trends.take(&stream.peer.name, sample);
+                PeerAnswer::Noted
+            }
+            PeerCall::Trends => {
+                let trends = self.trends.clone();
+                PeerAnswer::Trends(Pool::Read.blocking(move || trends.read().clone()).await)
+            }
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {

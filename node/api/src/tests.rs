@@ -42,6 +42,8 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         upgrade: Default::default(),
         backing_up: Default::default(),
         unserved: Default::default(),
+        revocations: Default::default(),
+        trends: Default::default(),
         troubles: Default::default(),
         own: own.clone(),
         cluster: "grove".into(),

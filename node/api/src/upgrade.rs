@@ -24,25 +24,29 @@ impl Api {
         if node == self.own {
             return self.upgrade_here(restart, force).await;
         }
-        // The state of a voter that has just started may lack the node, or have an old address for it.
+        let address = self.address_of(&node).await?;
+        match self.peers.ask(&node, &address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + TRAVEL).await {
+            Ok(PeerAnswer::Led(answer)) => answer,
+            Err(error) if !restart || error.kind() == ErrorKind::ConnectionRefused => {
+                let why = format!("does not answer at {address}: {error}; check that it is running");
+                Err(Rejection::WrongNodeState { node, why })
+            }
+            Ok(_) | Err(_) => Err(Rejection::Unknown),
+        }
+    }
+
+    /// Asks the leader, because a voter that has just started may lack the node or have an old address for it.
+    pub(super) async fn address_of(&self, node: &NodeName) -> Result<String, Rejection> {
         let asked = Instant::now();
         let Reply::Found { found: Found::Nodes(nodes), view } =
             self.read_state(Query::Nodes, Freshness::Linearizable).await?
         else {
             return Err(mismatch());
         };
-        let known = match nodes.into_iter().find(|row| row.name == node) {
-            Some(known) => known,
-            None if view.confirmed => return Err(Rejection::NoSuchNode(node)),
-            None => return Err(no_leader(asked.elapsed(), &format!("the last known state has no node {node}"))),
-        };
-        match self.peers.ask(&node, &known.address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + TRAVEL).await {
-            Ok(PeerAnswer::Led(answer)) => answer,
-            Err(error) if !restart || error.kind() == ErrorKind::ConnectionRefused => {
-                let why = format!("does not answer at {}: {error}; check that it is running", known.address);
-                Err(Rejection::WrongNodeState { node, why })
-            }
-            Ok(_) | Err(_) => Err(Rejection::Unknown),
+        match nodes.into_iter().find(|row| row.name == *node) {
+            Some(known) => Ok(known.address),
+            None if view.confirmed => Err(Rejection::NoSuchNode(node.clone())),
+            None => Err(no_leader(asked.elapsed(), &format!("the last known state has no node {node}"))),
         }
     }
 

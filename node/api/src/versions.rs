@@ -36,7 +36,7 @@ pub(super) async fn admit(control: &Control, change: &Change) -> Result<(), Reje
 pub(super) fn is_plain(control: &Control, change: &Change) -> bool {
     let current = control.published.borrow().cluster.head.rules;
     let is_spec = matches!(change.operation(), Operation::Apply(..));
-    if matches!(change, Change::Revert { .. }) {
+    if matches!(change, Change::Revert { .. } | Change::Restore(_)) {
         return false;
     }
     (current >= RULES && !is_spec)

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_protocol::message::{Answer, Call, Reply, Write};
+use pando_protocol::backup::{RestoreAction, TreeStep};
+use pando_protocol::ids::TreeName;
+use pando_protocol::message::{Answer, Call, Change, Freshness, Reply, Write};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::time::Instant;
@@ -25,10 +27,27 @@ impl Api {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
         versions::admit(control, &write.change).await?;
         self.admit_files(control, &write.change).await?;
+        if let Change::Restore(step) = &write.change
+            && let RestoreAction::Tree(tree, TreeStep::Finish { .. }) = &step.action
+        {
+            Box::pin(self.admit_restored_tree(control, tree)).await?;
+        }
         let sending = self.traces.send(&mut write);
         let answer = self.to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT).await.into_answer();
         self.traces.sent(sending, &answer);
         answer
+    }
+
+    /// Makes the checks of an apply for the spec that the earlier steps of a restore have brought.
+    async fn admit_restored_tree(&self, control: &Control, tree: &TreeName) -> Result<(), Rejection> {
+        self.catch_up(control, Freshness::Linearizable).await?;
+        // The rules refuse a restore that lacks the tree.
+        let Some(spec) = control.cluster().restore.and_then(|restore| restore.staged.trees.get(tree).cloned()) else {
+            return Ok(());
+        };
+        let apply = Change::Apply(spec.as_ref().clone());
+        versions::admit(control, &apply).await?;
+        self.admit_files(control, &apply).await
     }
 
     /// Has the leader apply several writes, each by itself: what has to be tried again holds up no other, only the answer.

@@ -46,11 +46,13 @@ pub enum TroubleKind {
     BrokenLink,
     /// A node has reached its limit of connections to services.
     ServiceFull,
+    /// The certificate of a node expires soon, or has expired.
+    CertificateExpires,
 }
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::SlowDisk,
         Self::LogStalled,
         Self::VoterBehind,
@@ -58,6 +60,7 @@ impl TroubleKind {
         Self::TcpBlocked,
         Self::BrokenLink,
         Self::ServiceFull,
+        Self::CertificateExpires,
     ];
 
     /// The kind of a trouble. It is `None` if a newer node has reported a kind that this one does not know.
@@ -75,6 +78,7 @@ impl TroubleKind {
             Self::TcpBlocked => "tcp_blocked",
             Self::BrokenLink => "broken_link",
             Self::ServiceFull => "service_full",
+            Self::CertificateExpires => "certificate_expires",
         }
     }
 
@@ -87,6 +91,7 @@ impl TroubleKind {
             Self::TcpBlocked => "services and quick failover need that port; open it in the firewall",
             Self::BrokenLink => "repair the network between them; nodes need UDP in both directions",
             Self::ServiceFull => "give that node more memory or more open files, or spread the clients over more nodes",
+            Self::CertificateExpires => "run `pando certs renew --ca DIR --nodes` on the computer that has the CA",
         }
     }
 }

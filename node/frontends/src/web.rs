@@ -6,24 +6,29 @@
 //!   browser ──► pando dashboard ── QUIC ────► over_quic ─┘               └─ action ──► api, as the user
 //! ```
 //!
-//! It decides no permissions: the API does. See `docs/design.md#the-web-page`.
+//! The API decides permissions. A survey holds only what lies within the path of its caller. See `docs/design.md#the-web-page`.
 
 mod action;
 mod address;
 mod assets;
+mod backlog;
 mod layout;
+mod letter_errors;
 mod over_http;
 mod over_quic;
 mod pages;
+mod plots;
 mod problems;
 mod remote;
+mod sorting;
+mod stored_log;
 mod survey;
 mod tails;
 mod widgets;
 
 use std::sync::Arc;
 
-use pando_protocol::message::{Freshness, ViewAge};
+use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::page::{PageRequest, PageResponse};
 use pando_protocol::rejection::Rejection;
 
@@ -36,12 +41,10 @@ use self::remote::RemoteReports;
 use self::survey::SurveyCache;
 use self::tails::LogTails;
 use crate::api::{Api, Caller};
-use crate::transport::Credentials;
 
 /// The web page of one node. It does no work while no page is open.
 pub struct Dashboard {
     api: Arc<Api>,
-    credentials: Credentials,
     surveys: SurveyCache,
     tails: LogTails,
     remote: RemoteReports,
@@ -49,10 +52,9 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// The page for this API.
-    pub fn new(api: Arc<Api>, credentials: Credentials) -> Arc<Self> {
+    pub fn new(api: Arc<Api>) -> Arc<Self> {
         Arc::new(Self {
             api,
-            credentials,
             surveys: SurveyCache::default(),
             tails: LogTails::default(),
             remote: RemoteReports::default(),
@@ -71,24 +73,30 @@ impl Dashboard {
         let is_action = address.page() == "action";
         let freshness = if is_action { Freshness::Linearizable } else { Freshness::Stale };
         let inspection = self.api.inspect(caller, freshness).await?;
+        ensure_within(&address, caller)?;
         let is_poll = request.version.is_some();
-        let survey = self.surveys.current(&inspection, &self.credentials, is_poll);
+        let survey = self.surveys.current(&inspection, &self.api.trends, caller.within.as_ref(), is_poll);
         let (tail, remote) = tokio::join!(
             async { Some(self.tails.follow(&self.api, caller, pages::followed_log(&address, &survey.cluster)?).await) },
-            async { self.remote.newest(&self.api, caller, pages::remote_query(&address, &survey.cluster)?).await },
+            async { self.remote.newest(&self.api, caller, pages::remote_query(&address, &survey)?).await },
         );
         let (remote_version, remote) = remote.unzip();
         let view = inspection.view.clone();
         let version = format!(
-            "{:x}-{}-{}",
+            "{:x}-{}-{}-{}",
             survey.id,
+            if pages::has_plots(&address) { self.api.trends.read().last_slot() } else { 0 },
             remote_version.unwrap_or_default(),
             tail.as_ref().map_or(0, |tail| tail.version)
         );
         if request.version.as_ref() == Some(&version) {
             return Ok(with_age(PageResponse::empty(204), &view));
         }
-        let mut visit = PageVisit { survey, address, caller: caller.clone(), tail, remote, complaint: None };
+        let stored = match address.page() {
+            "stored-log" => Some(Arc::new(stored_log::search(&self.api, caller, &address).await?)),
+            _ => None,
+        };
+        let mut visit = PageVisit { survey, address, caller: caller.clone(), tail, stored, remote, complaint: None };
         if is_action && request.form.is_some() {
             match action::submit(&self.api, &inspection, &visit).await? {
                 Submitted::Done(next) => return Ok(PageResponse::redirect(&next.to_string())),
@@ -119,6 +127,18 @@ impl Dashboard {
             version: String::new(),
         }
     }
+}
+
+/// Refuses a page that a token for one path must not see. The pages without a subject show only what the survey has.
+fn ensure_within(address: &PageAddress, caller: &Caller) -> Result<(), Rejection> {
+    let query = match address.page() {
+        "nodes" | "node" => Query::Nodes,
+        // The spec covers the whole tree.
+        "spec" => Query::Specs(address.path()?.tree()),
+        _ if !address.text("path").is_empty() => Query::Explain(address.path()?),
+        _ => return Ok(()),
+    };
+    caller.may(&Call::Read { query, freshness: Freshness::Stale })
 }
 
 fn with_age(response: PageResponse, view: &ViewAge) -> PageResponse {

@@ -20,6 +20,7 @@ pub mod restart;
 pub mod threads;
 pub mod traces;
 pub mod transport;
+pub mod trends;
 pub mod upgrade;
 
 use pando_node_guard as guard;

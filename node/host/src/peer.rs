@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::memory::capacity::Capacity;
 use crate::transport::{Lane, Peers};
+use crate::trends::{NodeSample, TrendRecord};
 
 /// One request between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +80,12 @@ pub enum PeerCall {
     /// As the leader, say when asked messages end. The caller goes on to send `(u64, AwaitedReply)`s. Each gets one
     /// `(u64, Option<Asked>)` with the same number. `None` tells the caller to read the outcome itself.
     Replies,
+    /// Show your certificate, after you have installed this new one. The answer is a [`PeerAnswer::Led`].
+    Certificate(Option<String>),
+    /// This is what my machine and my children use now. The answer is [`PeerAnswer::Noted`].
+    Sample(NodeSample),
+    /// As a voter, send your samples of the last hour.
+    Trends,
 }
 
 /// A message whose sender waits for its reply.
@@ -126,6 +133,8 @@ pub enum PeerAnswer {
     Clock(u64),
     /// The answer to [`PeerCall::Troubles`].
     Noted,
+    /// The answer to [`PeerCall::Trends`].
+    Trends(TrendRecord),
 }
 
 /// What one node asks another about files.
@@ -188,11 +197,16 @@ impl Peers {
         // Nodes ask these all the time. They are short, so they need no connection of their own that would have to be kept alive.
         let is_routine = matches!(
             call,
-            PeerCall::Capacity | PeerCall::Clock | PeerCall::Lead(Call::Read { query: Query::Cluster, .. })
+            PeerCall::Capacity
+                | PeerCall::Clock
+                | PeerCall::Sample(_)
+                | PeerCall::Lead(Call::Read { query: Query::Cluster, .. })
         );
         let lane = match call {
             _ if is_routine => Lane::Session,
-            PeerCall::Task(_) | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => Lane::Bulk,
+            PeerCall::Task(_) | PeerCall::Trends | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => {
+                Lane::Bulk
+            }
             _ => Lane::Call,
         };
         self.call(lane, Channel::Peer, name, address, call, limit).await

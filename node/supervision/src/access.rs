@@ -1,18 +1,21 @@
-//! Tokens, and the record of who made a request.
+//! Tokens, revoked certificates, and the record of who made a request.
 
 use std::sync::Arc;
 
 use pando_protocol::deploy::PlannedChange;
-use pando_protocol::ids::{Path, TokenName, TreeName};
+use pando_protocol::ids::{NodeName, Path, TokenName, TreeName};
 use pando_protocol::job::JobAction;
 use pando_protocol::message::{Change, Changed, Difference};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
-use pando_protocol::token::{MAX_TOKEN_DAYS, MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRow};
+use pando_protocol::token::{
+    MAX_REVOCATIONS, MAX_TOKEN_DAYS, MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRow,
+};
 
 use crate::command::EventKind;
 use crate::state::cluster::Cluster;
+use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_5, RULES_7};
 
@@ -87,8 +90,26 @@ impl Transition<'_> {
                 self.cluster.tokens.remove(&hash);
                 self.event(EventKind::TokenRevoked, None, None, format!("token {name} was revoked"));
             }
+            TokenChange::RevokeCertificates { name, now } => self.revoke_certificates(name, now)?,
         }
         Ok(Vec::new())
+    }
+
+    fn revoke_certificates(&mut self, name: NodeName, now: u64) -> Result<(), Rejection> {
+        let revoked = &mut self.cluster.head.revoked;
+        if now > self.wall.saturating_add(DAY_MS) {
+            let why = "your clock is more than a day ahead of the leader's, so later certificates would be refused too: \
+                       correct the clock that is wrong";
+            return Err(Rejection::BadRequest(why.into()));
+        }
+        if revoked.len() >= MAX_REVOCATIONS && !revoked.contains_key(&name) {
+            let what = "too many names are revoked: to lock out another one, replace the CA".into();
+            return Err(Rejection::TooMany { what, limit: MAX_REVOCATIONS as u64 });
+        }
+        let until = revoked.entry(name.clone()).or_default();
+        *until = now.max(self.wall).max(*until);
+        self.report_about_cluster(EventFacts::CertificatesRevoked { name });
+        Ok(())
     }
 
     fn create_token(&mut self, hash: TokenHash, token: TokenRow) -> Result<(), Rejection> {

@@ -4,6 +4,7 @@
 //!   state ──► portable ──► pieces ──► file ──► log of another cluster ──► UnfinishedRestore ──► state
 //! ```
 
+mod one_tree;
 pub(crate) mod restore;
 
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};

@@ -315,6 +315,8 @@ event_kinds! {
     JobPaused = "job_paused",
     /// An operator resumed the schedule of a job.
     JobResumed = "job_resumed",
+    /// An admin revoked the certificates of a name.
+    CertificateRevoked = "certificate_revoked",
 }
 
 /// Who leads and who takes part in Raft.

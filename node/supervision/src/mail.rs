@@ -12,6 +12,7 @@
 //!
 //! A message and its attempts change in the same log entry as the run that ended, so no count can be lost with a node.
 
+mod adoption;
 mod attempts;
 mod choice;
 pub(crate) mod context;

@@ -2,12 +2,14 @@
 
 use std::fmt;
 
-use super::table::{CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TOKENS, UPGRADE};
+use super::table::{CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TEAMS, TOKENS, UPGRADE};
+use crate::backup::RestoreAction;
 use crate::codec;
 use crate::mail::{NewMessage, Settlement, Word};
 use crate::message::{Call, Change, Query};
 use crate::rejection::Rejection;
 use crate::session::Observation;
+use crate::token::{TokenChange, TokenRole};
 
 /// The feature that brought this kind of change. It is `None` if every version has it.
 pub fn of_change(change: &Change) -> Option<Feature> {
@@ -27,6 +29,11 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::RemoveNode(_)
         | Change::RemoveDeadNode(_)
         | Change::Quarantine(_) => return None,
+        Change::Token(
+            TokenChange::RevokeCertificates { .. } | TokenChange::Create { role: TokenRole::Operator, .. },
+        ) => {
+            return Some(TEAMS);
+        }
         Change::Token(_) => return Some(TOKENS),
         Change::OnDemand(_) => (5, "a request about children on demand"),
         Change::Job(..) => (7, "a request about a job"),
@@ -35,6 +42,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
         Change::SendWith(_) => return Some(KEYS),
         Change::Revert { .. } => (5, "reverting a tree"),
+        Change::Restore(step) if matches!(step.action, RestoreAction::Tree(..)) => (7, "restoring one tree"),
         Change::Restore(_) => (5, "restoring a backup"),
         Change::Scale { .. } => (2, "scaling a pool"),
         Change::ApplyLeaving(..)
@@ -79,6 +87,7 @@ fn needs_keys(result: &Settlement) -> bool {
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
+        Query::AllTokens | Query::Revocations => return Some(TEAMS),
         Query::Where(_) => return Some(SERVICES),
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
@@ -103,6 +112,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
         Call::StaleBackup => Some(Feature { since: 7, name: "saving a backup without a leader" }),
         Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
+        Call::Certificate { .. } => Some(Feature { since: 7, name: "renewing the certificate of a running node" }),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),
         Call::Task(_) => Some(Feature { since: 7, name: "passing on the input and output of a task" }),

@@ -99,6 +99,7 @@ fields! {
     183 WatchedLosses: Detail since 5, "the recent node losses and their suspects";
 
     // Backups and upgrades: 190 to 199.
+    190 TreeRestore: Detail since 7, "the times of a restore of one tree";
 
     // Cluster ids: 310 to 329.
     310 StateClusterId: Detail since 7, "the id that the state gives its cluster";
@@ -110,6 +111,7 @@ fields! {
     203 EventIsRoutine: Detail since 7, "whether an event belongs to a routine request";
     204 MemberOperator: Detail since 7, "who has stopped or restarted a member";
     205 EventValues: Detail since 7, "the values of a stored event";
+    206 Revocations: Detail since 7, "the revoked certificates";
 
     // Children on demand: 250 to 269.
     250 OnDemandKeys: Demand since 5, "a template or a task";
@@ -225,3 +227,6 @@ pub const KEYS: Feature = Feature { since: 7, name: "using keys, state, follow-u
 
 /// The requests about moves, and about the specs and deploys of a tree.
 pub const DEPLOYING: Feature = Feature { since: 7, name: "moving children in turn, or showing a spec" };
+
+/// The requests about revoked certificates, and the tokens of operators.
+pub const TEAMS: Feature = Feature { since: 7, name: "revoking certificates, or the role operator" };

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{self, Seek};
 
 use super::file::{BackupReader, damaged};
-use super::{BackupRecord, BackupSummary, RestoreAction, RestoreStep};
+use super::{BackupRecord, BackupSummary, RestoreAction, RestoreStep, TreeStep};
 use crate::files::FileCall;
 use crate::human;
+use crate::ids::TreeName;
 use crate::message::Change;
 
 /// A backup that has been read to its end and is intact.
@@ -18,6 +19,8 @@ pub struct VerifiedBackup {
     /// Reads the file a second time, until the last request has been made.
     reader: Option<BackupReader<File>>,
     sent: u64,
+    /// The only tree that is restored.
+    tree: Option<TreeName>,
 }
 
 /// What a client has to send next.
@@ -46,7 +49,12 @@ impl VerifiedBackup {
         }
         let fingerprint = reader.fingerprint();
         file.rewind()?;
-        Ok(Self { summary, pieces, fingerprint, reader: Some(BackupReader::open(file)?), sent: 0 })
+        Ok(Self { summary, pieces, fingerprint, reader: Some(BackupReader::open(file)?), sent: 0, tree: None })
+    }
+
+    /// Restores only this tree, which the cluster must not have.
+    pub fn only(self, tree: TreeName) -> Self {
+        Self { tree: Some(tree), ..self }
     }
 
     /// The next request. The restore takes effect with the last one.
@@ -67,11 +75,27 @@ impl VerifiedBackup {
             }
             Some(BackupRecord::End) | None => {
                 self.reader = None;
-                let age = human::now().saturating_sub(self.summary.saved_at) / 1000;
-                RestoreAction::Finish { pieces: self.sent, age_seconds: u32::try_from(age).unwrap_or(u32::MAX) }
+                RestoreAction::Finish { pieces: self.sent, age_seconds: self.age_seconds() }
             }
         };
-        Ok(Some(RestoreRequest::Step(Change::Restore(Box::new(RestoreStep { backup: self.fingerprint, action })))))
+        Ok(Some(RestoreRequest::Step(Change::Restore(Box::new(self.step(action))))))
+    }
+
+    fn step(&self, action: RestoreAction) -> RestoreStep {
+        let Some(tree) = &self.tree else { return RestoreStep { backup: self.fingerprint, action } };
+        let step = match action {
+            RestoreAction::Begin(summary) => TreeStep::Begin { rules: summary.rules, age_seconds: self.age_seconds() },
+            RestoreAction::Add { after, piece } => TreeStep::Add { after, piece },
+            RestoreAction::Finish { pieces, .. } => TreeStep::Finish { pieces },
+            RestoreAction::Tree(_, step) => step,
+        };
+        // Restores of two trees from one backup must not mix their pieces.
+        let backup = tree.as_str().bytes().fold(self.fingerprint, |id, byte| id.wrapping_mul(131) ^ u64::from(byte));
+        RestoreStep { backup, action: RestoreAction::Tree(tree.clone(), step) }
+    }
+
+    fn age_seconds(&self) -> u32 {
+        u32::try_from(human::now().saturating_sub(self.summary.saved_at) / 1000).unwrap_or(u32::MAX)
     }
 
     /// How much of the state has been handed out. It is 0 only before the first piece.

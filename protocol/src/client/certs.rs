@@ -11,12 +11,15 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PublicKeyData, SignatureAlgorithm,
 };
 use rustls::pki_types::{CertificateDer, ServerName};
 use webpki::EndEntityCert;
 
-use super::identity::{self, CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE, PeerName, Role, any_node};
+use super::identity::{
+    self, BACKDATED, CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE, PeerName, Role, any_node,
+};
+use super::node_file::NodeFile;
 use crate::ids::NodeName;
 use crate::replace::FileReplacement;
 
@@ -26,8 +29,6 @@ pub const CA_KEY_FILE: &str = "ca.key";
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long a certificate is valid, unless told otherwise.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A cluster's CA.
 pub struct Authority {
@@ -228,6 +229,37 @@ impl Authority {
         Ok(holder)
     }
 
+    /// Makes a new key and certificate for a node, and writes neither to disk.
+    ///
+    /// # Errors
+    /// The name does not fit into a certificate.
+    pub fn node_file(&self, node: &NodeName, settings: Vec<(String, String)>) -> Result<NodeFile, CertsError> {
+        check_label(node.as_str())?;
+        let (key, holder) = (new_key()?, self.node(node));
+        let certificate = certificate_params(&holder, self.validity)?.signed_by(&key, &self.issuer)?.pem();
+        Ok(NodeFile { settings, authority: self.pem.clone(), certificate, key: key.serialize_pem() })
+    }
+
+    /// Makes a new certificate in PEM for the key in `shown`, which is the present certificate of `node` in DER.
+    ///
+    /// # Errors
+    /// This CA has not made `shown`, or not for that node.
+    pub fn extend(&self, node: &NodeName, shown: &[u8]) -> Result<String, CertsError> {
+        let (shown, origin, asked) = (CertificateDer::from(shown), Path::new(node.as_str()), self.node(node));
+        identity::verify(&self.certificate, &shown, origin, identity::end_of(&shown))?;
+        let nameless = || IdentityError::Nameless { file: origin.into(), names: identity::dns_names(&shown) };
+        let found = PeerName::from_certificates(std::slice::from_ref(&shown)).map_err(|_| nameless())?;
+        if found != asked {
+            return Err(CertsError::OtherHolder { folder: origin.into(), found, asked });
+        }
+        let key = PublicKey::of(&shown).ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
+        Ok(certificate_params(&asked, self.validity)?.signed_by(&key, &self.issuer)?.pem())
+    }
+
+    fn node(&self, name: &NodeName) -> PeerName {
+        PeerName { name: name.clone(), role: Role::Node, cluster: self.cluster.clone() }
+    }
+
     fn make(&self, holder: &PeerName, folder: &Path) -> Result<(), CertsError> {
         let key = new_key()?;
         let certificate = certificate_params(holder, self.validity)?.signed_by(&key, &self.issuer)?;
@@ -292,13 +324,37 @@ impl Authority {
     }
 }
 
+/// The public key in a certificate.
+struct PublicKey(Vec<u8>, &'static SignatureAlgorithm);
+
+impl PublicKey {
+    /// Pando has made keys on two curves. The point is the end of the key's description.
+    fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let described = EndEntityCert::try_from(certificate).ok()?.subject_public_key_info();
+        [(65, &PKCS_ECDSA_P256_SHA256), (97, &PKCS_ECDSA_P384_SHA384)].into_iter().find_map(|(length, algorithm)| {
+            let key = Self(described[described.len().checked_sub(length)?..].to_vec(), algorithm);
+            (key.subject_public_key_info() == described.as_ref()).then_some(key)
+        })
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        self.1
+    }
+}
+
 fn authority_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(vec![authority_name(cluster)])?;
     params.distinguished_name = subject(&format!("pando CA of {cluster}"));
     // No CA below it: it signs holders, and a stolen certificate can sign nobody.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_before = (SystemTime::now() - DAY).into();
+    params.not_before = (SystemTime::now() - BACKDATED).into();
     params.not_after = (SystemTime::now() + CA_VALIDITY).into();
     Ok(params)
 }
@@ -307,14 +363,14 @@ fn certificate_params(holder: &PeerName, validity: Duration) -> Result<Certifica
     let mut names = vec![holder.dns_name()];
     match holder.role {
         Role::Node => names.push(any_node(&holder.cluster)),
-        Role::Admin | Role::Viewer | Role::Producer => {}
+        Role::Admin | Role::Operator | Role::Viewer | Role::Producer => {}
     }
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = subject(&format!("{holder}"));
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.not_before = (SystemTime::now() - DAY).into();
+    params.not_before = (SystemTime::now() - BACKDATED).into();
     params.not_after = (SystemTime::now() + validity).into();
     Ok(params)
 }

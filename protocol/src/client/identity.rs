@@ -28,6 +28,8 @@ pub const CA_FILE: &str = "ca.pem";
 pub const CERTIFICATE_FILE: &str = "cert.pem";
 /// The file of the holder's private key.
 pub const KEY_FILE: &str = "key.pem";
+/// A certificate is valid from this long before it was made, so that a clock that is behind does no harm.
+pub(super) const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,6 +111,7 @@ pub struct Identity(Arc<Parts>);
 struct Parts {
     own: PeerName,
     authority: CertificateDer<'static>,
+    certificate: CertificateDer<'static>,
     valid_until: SystemTime,
     configurations: Configurations,
     /// Makes further secrets out of the private key; see [`Identity::derive`].
@@ -137,6 +140,21 @@ impl IdentityFiles {
             certificate: read(&folder.join(CERTIFICATE_FILE))?,
             key: read(&folder.join(KEY_FILE))?,
         })
+    }
+
+    /// Files with these contents in PEM. Errors name `origin` as their folder.
+    pub fn new(origin: &Path, authority: &str, certificate: &str, key: &str) -> Self {
+        Self {
+            folder: origin.to_owned(),
+            authority: authority.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        }
+    }
+
+    /// The same files with another certificate, in PEM.
+    pub fn with_certificate(self, certificate: &str) -> Self {
+        Self { certificate: certificate.into(), ..self }
     }
 }
 
@@ -194,7 +212,7 @@ pub enum IdentityError {
     #[error(
         "the certificate in {} names {names:?}, expected <name>.<role>.<cluster>.pando with the role {}: make it with \
          `pando certs`",
-        .file.display(), Role::ALL.map(Role::as_str).join(", ")
+        .file.display(), Vec::from_iter(Role::KNOWN.iter().map(|role| role.as_str())).join(", ")
     )]
     Nameless {
         /// The certificate's file.
@@ -242,7 +260,7 @@ impl Identity {
             other => IdentityError::Unusable { folder: folder.to_owned(), why: other.to_string() },
         })?;
         let derivation = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
-        Ok(Self(Arc::new(Parts { own, authority, valid_until, configurations, derivation })))
+        Ok(Self(Arc::new(Parts { own, authority, certificate, valid_until, configurations, derivation })))
     }
 
     /// Who this is.
@@ -268,6 +286,11 @@ impl Identity {
     /// When the certificate's time is over, by the wall clock.
     pub fn valid_until(&self) -> SystemTime {
         self.0.valid_until
+    }
+
+    /// The certificate, in DER.
+    pub fn certificate(&self) -> &[u8] {
+        &self.0.certificate
     }
 
     /// Whether the same CA made both.
@@ -339,6 +362,23 @@ pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
         Err(webpki::Error::CertExpired { not_after, .. }) => UNIX_EPOCH + Duration::from_secs(not_after.as_secs()),
         Err(_) | Ok(_) => UNIX_EPOCH,
     }
+}
+
+/// When the first certificate of a chain was made, in milliseconds since the Unix epoch. It is 0 if that is unknown.
+pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
+    let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else { return 0 };
+    // Like the end, webpki tells the beginning only in a refusal.
+    let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
+    match parsed.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, &[], &[], epoch, KeyUsage::client_auth(), None, None) {
+        Err(webpki::Error::CertNotValidYet { not_before, .. }) => (not_before.as_secs() + BACKDATED.as_secs()) * 1000,
+        Err(_) | Ok(_) => 0,
+    }
+}
+
+/// Works like [`made_at`] for the peer of a connection.
+pub fn peer_made_at(connection: &quinn::Connection) -> u64 {
+    let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
+    shown.map_or(0, |chain| made_at(&chain))
 }
 
 /// Checks that an authority made a certificate, and that it is valid at `at`. The folder is where both lie, for the error.

@@ -18,7 +18,7 @@ use crate::rejection::Rejection;
 use crate::service::InstanceRow;
 use crate::session::Build;
 use crate::spec::TreeSpec;
-use crate::token::TokenRow;
+use crate::token::{Revocation, TokenRow};
 use crate::trouble::Trouble;
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict};
 
@@ -61,6 +61,8 @@ pub enum Reply {
     Installed(Build),
     /// The answer to [`Call::Task`](super::Call::Task).
     Task(crate::task_streams::TaskReply),
+    /// The certificate that a node shows, in DER.
+    Certificate(Vec<u8>),
 }
 
 /// How fresh an answer is.
@@ -135,6 +137,8 @@ pub enum Found {
     Deployment(Box<Deployment>),
     /// Moves, those of the workers of pools first.
     Moves(Vec<Move>),
+    /// Revoked certificates in order of name.
+    Revocations(Vec<Revocation>),
 }
 
 /// What became of a message whose sender waits for a reply.

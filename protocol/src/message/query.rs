@@ -90,7 +90,8 @@ pub enum Query {
         /// Its id.
         id: String,
     },
-    /// All tokens, or the one with this hash: [`Found::Tokens`].
+    /// All tokens, or the one with this hash: [`Found::Tokens`]. Older clients cannot read the role `operator`, so the
+    /// list of all tokens shows it as `admin`. Prefer [`Self::AllTokens`].
     Tokens(Option<TokenHash>),
     /// The kept specs of a tree: [`Found::Specs`].
     Specs(TreeName),
@@ -146,4 +147,8 @@ pub enum Query {
     Deployment(Path),
     /// The moves that would reach a goal: [`Found::Moves`].
     Moves(MoveGoal),
+    /// All tokens with their exact roles: [`Found::Tokens`].
+    AllTokens,
+    /// The revoked certificates: [`Found::Revocations`].
+    Revocations,
 }

@@ -86,6 +86,11 @@ impl NodeProcess {
         }
     }
 
+    /// Runs without this flag from its next start on.
+    pub fn remove_flag(&mut self, flag: &str) {
+        self.flags.retain(|known| known != flag);
+    }
+
     /// Serves health and metrics at this address from its next start on.
     pub fn set_http(&mut self, address: String) {
         self.http = Some(address);

@@ -1,6 +1,6 @@
 //! Backups, restores and upgrades.
 
-use pando_protocol::backup::{BackupRecord, BackupSummary, RestoreAction, RestoreStep};
+use pando_protocol::backup::{BackupRecord, BackupSummary, RestoreAction, RestoreStep, TreeStep};
 use pando_protocol::message::{Answer, Change, Item, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Build;
@@ -11,6 +11,16 @@ pub fn changes() -> [Change; 3] {
         RestoreAction::Add { after: 300, piece: "parts".into() },
         RestoreAction::Finish { pieces: 301, age_seconds: 60 },
     ];
+    actions.map(|action| Change::Restore(Box::new(RestoreStep { backup: 7, action })))
+}
+
+pub fn tree_changes() -> [Change; 3] {
+    let steps = [
+        TreeStep::Begin { rules: 7, age_seconds: 60 },
+        TreeStep::Add { after: 300, piece: "parts".into() },
+        TreeStep::Finish { pieces: 301 },
+    ];
+    let actions = steps.map(|step| RestoreAction::Tree(super::path().tree(), step));
     actions.map(|action| Change::Restore(Box::new(RestoreStep { backup: 7, action })))
 }
 

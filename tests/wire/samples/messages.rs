@@ -55,6 +55,8 @@ pub fn calls() -> Vec<Call> {
     calls.extend(steps.map(|step| Call::Task(TaskCall::new(path(), node(), Incarnation(4), step))));
     calls.extend(super::files::calls().map(Call::Files));
     calls.extend(super::deploys::calls());
+    calls.extend(tokens::team_calls(write));
+    calls.extend(backups::tree_changes().map(write));
     calls
 }
 
@@ -175,6 +177,7 @@ pub fn answers() -> Vec<Answer> {
     answers.push(Err(Rejection::Busy { node: node(), why: "too many large reads are waiting".into() }));
     answers.extend(super::files::replies().map(|reply| Ok(Reply::Files(reply))));
     answers.extend(super::deploys::found(settled()).map(found));
+    answers.extend(tokens::team_answers(found));
     answers
 }
 

@@ -76,7 +76,7 @@ pub fn parts() -> Vec<Part> {
         skipped: false,
     }));
     // These come last, because all parts after a restore belong to its backup.
-    parts.push(Part::Restore(RestoreProgress { backup: 7, pieces: 300, at: Duration::from_secs(2) }));
+    parts.push(Part::Restore(RestoreProgress { backup: 7, pieces: 300, at: Duration::from_secs(2), of_tree: None }));
     parts.push(Part::Head(Head::default()));
     parts
 }
@@ -110,6 +110,7 @@ fn head() -> Head {
         loss_watch: Arc::default(),
         standing: standing().into(),
         cluster_id: None,
+        revoked: Default::default(),
     }
 }
 

@@ -4,19 +4,20 @@ mod restore;
 mod save;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use pando_protocol::backup::BackupSummary;
 use pando_protocol::backup::restore::VerifiedBackup;
+use pando_protocol::ids::TreeName;
 use pando_protocol::safe_text::one_line;
 
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
-use crate::{human, timestamp};
+use crate::{human, stderr, timestamp, values};
 
 /// Saves, inspects and restores backups
 #[derive(Debug, Args)]
@@ -29,7 +30,7 @@ pub struct SnapshotCommand {
 enum SnapshotVerb {
     /// Saves a backup of the running cluster into a file that only you can read
     Save {
-        /// The file; an older backup of this name is replaced once the new one is complete
+        /// The file, or - for standard output; an older backup of this name is replaced once the new one is complete
         file: PathBuf,
         /// Needs no leader: saves everything that the answering voter has, although the last changes may be missing.
         /// For a stopped voter, use `pando-node backup`
@@ -38,18 +39,21 @@ enum SnapshotVerb {
     },
     /// Verifies a backup and shows what it contains; needs no cluster
     Inspect {
-        /// The backup
+        /// The backup, or - for standard input
         file: PathBuf,
         /// How data is shown
         #[arg(long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Restores a backup into a running cluster that is empty, and starts its trees
+    /// Restores a backup into a running cluster that is empty and starts its trees, or brings back one deleted tree
     ///
     /// Stop the cluster that the backup comes from first. Otherwise every child runs twice.
     Restore {
-        /// The backup
+        /// The backup, or - for standard input
         file: PathBuf,
+        /// Restore only this tree with its mailboxes. The cluster may run other trees, and this one arrives stopped
+        #[arg(long, value_parser = values::tree_name)]
+        tree: Option<TreeName>,
     },
 }
 
@@ -61,14 +65,27 @@ impl SnapshotCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.verb {
             SnapshotVerb::Save { file, stale } => {
-                with(target, async |connection| save::save(connection, &file, stale).await).await?;
+                let summary = with(target, async |connection| save::save(connection, &file, stale).await).await?;
+                if is_standard_stream(&file) {
+                    stderr::say(format_args!("saved {}", contents(&summary)));
+                    return Ok(());
+                }
                 output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
             }
             SnapshotVerb::Inspect { file, output: OutputFormat::Table } => {
                 output::emit(&render(&verified(&file)?.summary))
             }
             SnapshotVerb::Inspect { file, output: OutputFormat::Json } => output::emit_json(&verified(&file)?.summary),
-            SnapshotVerb::Restore { file } => {
+            SnapshotVerb::Restore { file, tree: Some(tree) } => {
+                let mut backup = verified(&file)?.only(tree.clone());
+                with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
+                output::emit(&format!(
+                    "restored /{tree} as it was at {}; it is stopped\n`pando mailbox /{tree}` shows its messages, and \
+                     `pando start /{tree}` starts it\n",
+                    timestamp::to_second(backup.summary.saved_at)
+                ))
+            }
+            SnapshotVerb::Restore { file, tree: None } => {
                 let mut backup = verified(&file)?;
                 with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
                 output::emit(&format!(
@@ -80,12 +97,28 @@ impl SnapshotCommand {
     }
 }
 
+/// A file that is really named `-` is written as `./-`.
+fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
 fn verified(path: &Path) -> Result<VerifiedBackup, Failure> {
-    let read = || match path.metadata()?.is_file() {
-        true => VerifiedBackup::read(File::open(path)?),
-        false => Err(io::Error::other("it is not a regular file: name the file of a backup")),
+    let open = || match path {
+        _ if is_standard_stream(path) => copy_of_input(),
+        _ if path.metadata()?.is_file() => File::open(path),
+        _ => Err(io::Error::other("it is not a regular file: name the file of a backup, or - for standard input")),
     };
-    read().map_err(|error| unusable(path, error))
+    open().and_then(VerifiedBackup::read).map_err(|error| unusable(path, error))
+}
+
+/// A backup is verified before it is used, so it must be read twice. The copy has no name, and ends with the command.
+fn copy_of_input() -> io::Result<File> {
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("standard input is a terminal: pipe a backup into it, or name a file"));
+    }
+    let mut copy = tempfile::tempfile()?;
+    io::copy(&mut io::stdin(), &mut copy)?;
+    Ok(copy)
 }
 
 fn render(summary: &BackupSummary) -> String {

@@ -53,7 +53,7 @@ pub struct Service {
     pub directory: Directory,
     /// Records the signs of a cluster.
     pub evidence: Evidence,
-    /// The newest version of the rules that this node knows.
+    /// The newest version of the rules to which this node agrees.
     pub rules: u32,
     /// Pre-votes are refused while this election is under way.
     pub election: Election,

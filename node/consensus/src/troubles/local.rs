@@ -1,19 +1,20 @@
 //! Reports the troubles that a node sees without asking another one.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use pando_protocol::human;
 use pando_protocol::ids::NodeName;
+use pando_protocol::{human, sentences};
 
 use super::{TroubleKind, Troubles};
 use crate::disk::Disk;
+use crate::transport::Credentials;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While a voter restarts, the way through another voter may work a moment before the direct one.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
-/// Reports a slow disk and lasting detours. It never returns.
-pub async fn look(own: NodeName, disk: Disk, troubles: Troubles) {
+/// Reports a slow disk, lasting detours and the end of the certificate. It never returns.
+pub async fn look(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let slow = disk.slowness().map(|time| {
@@ -25,5 +26,8 @@ pub async fn look(own: NodeName, disk: Disk, troubles: Troubles) {
         let ways: Vec<_> = detours.iter().map(|(voter, via)| format!("{voter} only through {via}")).collect();
         let broken = (!ways.is_empty()).then(|| (own.clone(), format!("{own} reaches {}", ways.join(", and "))));
         troubles.set(TroubleKind::BrokenLink, broken);
+        let end = credentials.now().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1000;
+        let warning = sentences::certificate_ends(&format!("the certificate of {own}"), end, human::now());
+        troubles.set(TroubleKind::CertificateExpires, warning.map(|message| (own.clone(), message)));
     }
 }

@@ -42,7 +42,7 @@ impl ViewerCheck {
 pub(super) async fn authenticate(parts: &Parts, api: &Arc<Api>) -> Result<Caller, HttpProblem> {
     let missing = || {
         let advice = "send the header `Authorization: Bearer TOKEN` with a token from `pando token create`, or use TLS with the \
-            certificate of an admin, viewer or producer";
+            certificate of an admin, operator, viewer or producer";
         ProblemKind::Unauthenticated.because(format!("the request has no credentials: {advice}"))
     };
     if let Some(header) = parts.headers.get(AUTHORIZATION) {
@@ -55,5 +55,6 @@ pub(super) async fn authenticate(parts: &Parts, api: &Arc<Api>) -> Result<Caller
     if parts.headers.contains_key(ORIGIN) {
         return Err(ProblemKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));
     }
+    api.ensure_not_revoked(&holder).await?;
     Ok(holder)
 }

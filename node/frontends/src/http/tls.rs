@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use pando_protocol::client::identity::{CA_FILE, PeerName, Role};
+use pando_protocol::client::identity::{CA_FILE, PeerName, Role, made_at};
 use pando_protocol::client::tls::provider;
 use pando_protocol::input::without_bom;
 use rustls::pki_types::pem::PemObject;
@@ -62,9 +62,11 @@ impl HttpsAcceptor {
         }
         let config = self.current().1.clone();
         let stream = TlsAcceptor::from(config).accept(stream).await?;
-        let holder = stream.get_ref().1.peer_certificates().and_then(|chain| PeerName::from_certificates(chain).ok());
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let holder = PeerName::from_certificates(chain).ok();
         let holder = holder.filter(|holder| holder.cluster == self.cluster && holder.role != Role::Node);
-        Ok((stream, holder.as_ref().map(Caller::from)))
+        let caller = holder.map(|holder| Caller::certified(&holder, || made_at(chain)));
+        Ok((stream, caller))
     }
 
     fn reload(&self) {

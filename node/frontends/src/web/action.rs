@@ -137,6 +137,10 @@ impl PageAction {
         caller.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
     }
 
+    pub fn is_allowed(&self, caller: &Caller) -> bool {
+        self.check_permission(caller).is_ok()
+    }
+
     /// The button, if the user may do this. An action on dead letters takes over the filter of the current page.
     pub fn button(&self, visit: &PageVisit) -> Markup {
         let ((name, label), subject) = (self.names(), self.subject());
@@ -151,8 +155,11 @@ impl PageAction {
                 .into_iter()
                 .fold(address, |address, name| address.with(name, visit.address.exact(name)));
         }
+        if matches!(self, Self::Revert(_)) {
+            address = address.with("spec", visit.address.text("spec"));
+        }
         html! {
-            @if self.check_permission(&visit.caller).is_ok() {
+            @if self.is_allowed(&visit.caller) {
                 a.button.action data-key=(name) href=(address) aria-label={ (label) " " (path) (node) } { (label) }
             }
         }

@@ -18,8 +18,13 @@ pub struct PageAddress {
 
 impl PageAddress {
     pub fn parse(page: &str, query: &str) -> Self {
-        let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
-        Self { page: page.into(), parameters: pairs.filter(|(_, value)| !value.is_empty()).collect() }
+        let mut parameters = BTreeMap::<String, String>::new();
+        for (name, value) in form_urlencoded::parse(query.as_bytes()).filter(|(_, value)| !value.is_empty()) {
+            let known = parameters.entry(name.to_string()).or_default();
+            // Each ticked box of a list of dead letters sends this parameter.
+            *known = if name == "number" && !known.is_empty() { format!("{known},{value}") } else { value.into() };
+        }
+        Self { page: page.into(), parameters }
     }
 
     pub fn of(page: &str) -> Self {

@@ -35,8 +35,8 @@ impl PageFrame {
     /// The whole document. `visit` is `None` if the page shows nothing of the state.
     pub fn around(&self, content: PageContent, visit: Option<&PageVisit>) -> PageResponse {
         let problems = visit.map_or(0, |visit| visit.survey.problems().count);
-        // A confirmation must not change while the user reads it.
-        let is_live = visit.is_some_and(|visit| visit.address.page() != "action");
+        // A confirmation must not change while the user reads it, and a search of the stored log costs too much to repeat.
+        let is_live = visit.is_some_and(|visit| !matches!(visit.address.page(), "action" | "stored-log"));
         let age = self.view.as_ref().map_or(0, |view| view.age_ms);
         let document = html! {
             (DOCTYPE)
@@ -56,7 +56,7 @@ impl PageFrame {
                             img src=(assets::address("icon.svg")) alt="" width="26" height="26";
                             "Pando " span { (self.cluster) }
                         }
-                        @if self.caller.is_some() { (navigation(content.section, problems)) (search(visit)) }
+                        @if let Some(caller) = &self.caller { (navigation(content.section, problems, caller)) (search(visit)) }
                         @if is_live { div #live hidden { span #age .badge {} button #pause type="button" { "Pause" } } }
                     }
                     main #main tabindex="-1" {
@@ -112,17 +112,19 @@ impl PageFrame {
                 }
             }
             @if let Some(caller) = &self.caller {
-                span { "Logged in as " strong { (caller) } " with the role " (caller.role) }
+                span { "Logged in as " strong { (caller) } " with the role " (caller.role)
+                    @if let Some(within) = &caller.within { " for " (within) }
+                }
                 @if caller.token.is_some() { form method="post" action="./logout" { button { "Log out" } } }
             }
         }
     }
 }
 
-fn navigation(current: &str, problems: usize) -> Markup {
+fn navigation(current: &str, problems: usize, caller: &Caller) -> Markup {
     html! {
         nav #sections data-live aria-label="Sections" {
-            @for (name, address) in SECTIONS {
+            @for (name, address) in SECTIONS.into_iter().filter(|(name, _)| *name != "Nodes" || caller.within.is_none()) {
                 a href=(address) aria-current=[(name == current).then_some("page")] {
                     (name)
                     @if address == "./" && problems > 0 {

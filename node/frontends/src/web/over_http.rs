@@ -1,19 +1,24 @@
-//! Serves browsers that talk to this node directly. They log in with a token or a client certificate.
+//! Serves browsers that talk to this node directly. They log in with a token or a client certificate, or a proxy
+//! adds a token for them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
 use axum::response::Response;
 use axum::routing::any;
 use axum::{Extension, Router};
 use pando_protocol::message::Freshness;
 use pando_protocol::page::{self, MAX_FORM, PageRequest, PageResponse};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::token::TokenRefusal;
 use tokio::time::timeout;
 
 use super::address::PageAddress;
+use super::pages::PageContent;
 use super::{Dashboard, assets, pages};
 use crate::http_peer::HttpPeer;
 
@@ -39,16 +44,22 @@ async fn serve(
         Ok(request) => request,
         Err(response) => return response.into_http(),
     };
-    let token = page::cookie(&head.headers, &dashboard.cookie_name());
-    let response = dashboard.respond_to_browser(&request, token, peer).await;
+    let peer = HttpPeer { is_tls: peer.is_tls || page::came_over_https(&head.headers), ..peer };
+    let response = dashboard.respond_to_browser(&request, &head.headers, peer).await;
     response.unwrap_or_else(|refusal| dashboard.notice(None, pages::refusal(&refusal))).into_http()
+}
+
+/// The token of Pando in the header `Authorization`. A login proxy may pass on credentials of its own there.
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, secret) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    Some(secret.trim()).filter(|secret| scheme.eq_ignore_ascii_case("bearer") && secret.starts_with("pando_"))
 }
 
 impl Dashboard {
     async fn respond_to_browser(
         &self,
         request: &PageRequest,
-        token: Option<&str>,
+        headers: &HeaderMap,
         peer: HttpPeer,
     ) -> Result<PageResponse, Rejection> {
         if let Some(asset) = assets::find(request) {
@@ -63,11 +74,16 @@ impl Dashboard {
             }
             _ => {}
         }
-        let holder = match token {
+        let holder = match bearer(headers).or_else(|| page::cookie(headers, &self.cookie_name())) {
             Some(token) if request.form.is_none() && request.version.is_some() => self.api.recognize(token).await?,
             Some(token) => self.api.authenticate(token).await?,
             None => None,
         };
+        // A login form would not help, because the header counts before the cookie.
+        if holder.is_none() && bearer(headers).is_some() {
+            let refusal = pages::refusal(&TokenRefusal::Invalid.into());
+            return Ok(self.notice(None, PageContent { status: 401, ..refusal }).with("www-authenticate", "Bearer"));
+        }
         let Some(caller) = holder.or(peer.certificate) else {
             let login = PageAddress::of("login").with("page", &request.page).with("query", &request.query);
             return Ok(PageResponse::redirect(&login.to_string()));
@@ -81,7 +97,7 @@ impl Dashboard {
             return Ok(self.login_form(form, Some("This token is unknown, has expired or was revoked.")));
         };
         if self.api.inspect(&caller, Freshness::Stale).await.is_err() {
-            let complaint = "The page shows the whole cluster. It needs a viewer or admin token without `--path`.";
+            let complaint = "This token may not read. The page needs the role viewer, operator or admin.";
             return Ok(self.login_form(form, Some(complaint)));
         }
         let next = PageAddress::parse(form.text("page"), form.text("query"));

@@ -35,7 +35,8 @@ impl Dashboard {
         };
         let request: PageRequest = stream.reader.expect().await?;
         stream.writer.send(&receipt).await?;
-        let response = self.respond(&Caller::from(&stream.peer), &request).await;
+        let caller = Caller::from(&*stream);
+        let response = self.respond(&caller, &request).await;
         let body = codec::encode::<ANSWER_LIMIT>(&response)?;
         stream.writer.traffic().unless_stalled(SILENCE_LIMIT, stream.writer.send_answer(body.into())).await?
     }

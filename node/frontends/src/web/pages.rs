@@ -1,5 +1,6 @@
 //! The pages. Each is a function from the state and an address to HTML.
 
+mod dead_letters;
 mod events;
 mod job;
 mod keys;
@@ -11,7 +12,10 @@ mod nodes;
 mod overview;
 mod scheduled;
 mod search;
+mod spec;
+mod timeline;
 mod trees;
+mod trends;
 
 use std::sync::Arc;
 
@@ -23,6 +27,7 @@ use pando_supervision::Cluster;
 
 use super::action;
 use super::address::PageAddress;
+use super::stored_log::StoredLines;
 use super::survey::StateSurvey;
 use super::tails::LogTail;
 use super::widgets::{PAGE_ROWS, hidden, sentence};
@@ -36,6 +41,8 @@ pub struct PageVisit {
     pub caller: Caller,
     /// The log that [`followed_log`] named.
     pub tail: Option<LogTail>,
+    /// The result of a search of the stored log.
+    pub stored: Option<Arc<StoredLines>>,
     /// The answer to [`remote_query`], if it has arrived.
     pub remote: Option<Arc<Found>>,
     /// Why the submitted form is shown again.
@@ -64,6 +71,9 @@ pub fn render(visit: &PageVisit) -> PageContent {
         "trees" => Ok(trees::page(visit)),
         "tree" => member::page(visit),
         "log" => log::page(visit),
+        "stored-log" => log::stored_page(visit),
+        "spec" => spec::page(visit),
+        "timeline" => timeline::page(visit),
         "mailboxes" => Ok(mailboxes::list_page(visit)),
         "mailbox" => mailboxes::page(visit),
         "message" => message::page(visit),
@@ -89,13 +99,23 @@ pub fn followed_log(address: &PageAddress, cluster: &Cluster) -> Option<Path> {
 }
 
 /// What the page needs to know from other nodes.
-pub fn remote_query(address: &PageAddress, cluster: &Cluster) -> Option<Query> {
+pub fn remote_query(address: &PageAddress, survey: &StateSurvey) -> Option<Query> {
+    let cluster = &survey.cluster;
     match address.page() {
         "nodes" | "node" => Some(Query::Cluster),
         "tree" => address.path().ok().filter(|path| is_small(cluster, path)).map(|path| Query::Usage(Some(path))),
-        "trees" if cluster.members.len() <= PAGE_ROWS => Some(Query::Usage(None)),
+        "trees" => {
+            let is_small =
+                survey.within.as_ref().map_or(cluster.members.len() <= PAGE_ROWS, |top| is_small(cluster, top));
+            is_small.then(|| Query::Usage(survey.within.clone()))
+        }
         _ => None,
     }
+}
+
+/// Whether the page changes with each sample.
+pub fn has_plots(address: &PageAddress) -> bool {
+    matches!(address.page(), "tree" | "mailbox" | "node" | "timeline")
 }
 
 /// Whether `path` exists and all members below it fit on one page.

@@ -1,32 +1,38 @@
 //! Finds what is wrong in a cluster, why, and what helps.
 
+mod mailboxes;
+
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::sync::Arc;
 
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
-use pando_protocol::mail::MailboxRow;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Kind, NodeRow, NodeState, State, TreeRow, Verdict};
-use pando_supervision::Cluster;
-use pando_supervision::cluster::{DownReason, Member, ProcessPhase};
+use pando_supervision::cluster::{DownReason, HistoryEntry, Member, ProcessPhase};
+use pando_supervision::{Cluster, EventKind};
 
+pub use self::mailboxes::blockage;
+use self::mailboxes::of_mailbox;
 use super::action::PageAction;
 use super::address::PageAddress;
 use super::survey::StateSurvey;
-use super::widgets::{PageTone, counted, excerpt, number, size, word};
-use crate::transport::credentials::WARNED_BEFORE;
+use super::widgets::{PageTone, counted, word};
 use crate::troubles::TroubleKind;
 
 /// Only so many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;
+/// Failures belong to the same problem if less than this many milliseconds lie between them.
+const SAME_PROBLEM_WITHIN: u64 = 300_000;
 
 /// The problems of a cluster, the worst first.
 pub struct ProblemList {
     /// How many need attention. What an operator has stopped, paused or drained does not count.
     pub count: usize,
     pub first: Vec<ClusterProblem>,
+    /// The tone and the label of the worst problem at or below each path that has one.
+    pub worst: BTreeMap<Path, (PageTone, String)>,
 }
 
 /// One thing that is wrong.
@@ -37,18 +43,33 @@ pub struct ClusterProblem {
     pub address: PageAddress,
     /// Sentences with their headings, such as "Why".
     pub facts: Vec<(&'static str, String)>,
+    /// When it began, in milliseconds since the Unix epoch.
+    pub since: Option<u64>,
     pub stderr: String,
     pub action: Option<PageAction>,
 }
 
 impl ClusterProblem {
     fn new(tone: PageTone, label: &str, title: String, address: PageAddress) -> Self {
-        Self { tone, label: label.into(), title, address, facts: Vec::new(), stderr: String::new(), action: None }
+        Self {
+            tone,
+            label: label.into(),
+            title,
+            address,
+            facts: Vec::new(),
+            since: None,
+            stderr: String::new(),
+            action: None,
+        }
     }
 
     fn fact(mut self, heading: &'static str, text: impl Into<String>) -> Self {
         self.facts.push((heading, text.into()));
         self
+    }
+
+    fn since(self, since: Option<u64>) -> Self {
+        Self { since, ..self }
     }
 
     fn helped_by(self, action: PageAction) -> Self {
@@ -58,19 +79,63 @@ impl ClusterProblem {
 
 pub fn find(survey: &StateSurvey) -> ProblemList {
     let mut all: Vec<_> = survey.leader.is_none().then(no_leader).into_iter().collect();
-    all.extend(survey.troubles.iter().map(of_trouble));
+    let since = |trouble: &Trouble| survey.trends.read().trouble_since(&trouble.kind, &trouble.node);
+    all.extend(survey.troubles.iter().map(|trouble| of_trouble(trouble, since(trouble))));
     all.extend(survey.nodes().iter().filter_map(|row| of_node(&survey.cluster, row)));
     all.extend(survey.rows().iter().filter_map(|row| of_update(&survey.cluster, row)));
-    all.extend(of_certificate(survey));
     let members = troubled_members(survey);
     all.extend(members.iter().take(EXPLAINED).filter_map(|trouble| of_member(survey, trouble)));
     all.extend(survey.mailboxes().iter().flat_map(|row| of_mailbox(&survey.cluster, row)));
+    let of_members = members.iter().map(|trouble| (trouble.row.path.clone(), trouble.tone, trouble.label()));
+    let of_others = all.iter().filter_map(|one| Some((one.address.path().ok()?, one.tone, one.label.clone())));
+    let worst = worst_below(of_members.chain(of_others));
     let tones =
         all.iter().map(|problem| problem.tone).chain(members.iter().skip(EXPLAINED).map(|trouble| trouble.tone));
     let count = tones.filter(|tone| *tone != PageTone::Quiet).count();
     all.sort_by_key(|problem| problem.tone);
     all.truncate(EXPLAINED);
-    ProblemList { count, first: all }
+    ProblemList { count, first: all, worst }
+}
+
+/// Of equally bad problems, the first counts.
+fn worst_below(problems: impl Iterator<Item = (Path, PageTone, String)>) -> BTreeMap<Path, (PageTone, String)> {
+    let mut worst = BTreeMap::<Path, (PageTone, String)>::new();
+    for (path, tone, label) in problems.filter(|(_, tone, _)| *tone < PageTone::Quiet) {
+        for at in std::iter::successors(Some(path), Path::parent) {
+            if worst.get(&at).is_some_and(|(known, _)| *known <= tone) {
+                break;
+            }
+            worst.insert(at, (tone, label.clone()));
+        }
+    }
+    worst
+}
+
+/// When the newest event of this kind happened at `path`.
+fn last_event(cluster: &Cluster, kind: EventKind, path: &Path) -> Option<u64> {
+    cluster
+        .events
+        .values()
+        .rev()
+        .find(|event| event.kind == kind && event.path.as_ref() == Some(path))
+        .map(|event| event.wall)
+}
+
+/// When the present series of failures of a member began.
+fn failing_since(cluster: &Cluster, path: &Path) -> Option<u64> {
+    let is_failure = |entry: &&Arc<HistoryEntry>| {
+        entry.cause.innermost().is_some_and(|cause| !matches!(cause.class, CauseClass::Stopped | CauseClass::Normal))
+    };
+    let mut failures =
+        cluster.member(path)?.history.iter().rev().skip_while(|entry| !is_failure(entry)).filter(is_failure);
+    let mut since = failures.next()?.first;
+    for earlier in failures {
+        if earlier.last + SAME_PROBLEM_WITHIN < since {
+            break;
+        }
+        since = earlier.first;
+    }
+    Some(since)
 }
 
 fn no_leader() -> ClusterProblem {
@@ -79,7 +144,7 @@ fn no_leader() -> ClusterProblem {
         .fact("To do", "If this lasts, start the missing voters or repair the network between them.")
 }
 
-fn of_trouble(trouble: &Trouble) -> ClusterProblem {
+fn of_trouble(trouble: &Trouble, since: Option<u64>) -> ClusterProblem {
     let Trouble { kind, node, message, advice, .. } = trouble;
     let (tone, title) = match TroubleKind::of(trouble) {
         Some(TroubleKind::LogStalled) => (PageTone::Bad, "The log commits nothing".into()),
@@ -89,25 +154,17 @@ fn of_trouble(trouble: &Trouble) -> ClusterProblem {
         Some(TroubleKind::WrongClock) => (PageTone::Warning, format!("The clock of {node} is wrong")),
         Some(TroubleKind::BrokenLink) => (PageTone::Warning, format!("Node {node} has a broken link")),
         Some(TroubleKind::ServiceFull) => (PageTone::Bad, format!("Node {node} has too many connections")),
+        Some(TroubleKind::CertificateExpires) => {
+            (PageTone::Warning, format!("The certificate of {node} must be renewed"))
+        }
+        None if kind == "token_expires" => (PageTone::Warning, "A token expires soon".into()),
         None => (PageTone::Warning, format!("Node {node} is in trouble")),
     };
     let (first, rest) = advice.split_at_checked(1).unwrap_or_default();
     ClusterProblem::new(tone, &kind.replace('_', " "), title, PageAddress::of_node(node))
         .fact("Why", message)
         .fact("To do", format!("{}{rest}.", first.to_uppercase()))
-}
-
-fn of_certificate(survey: &StateSurvey) -> Option<ClusterProblem> {
-    let left = survey.certificate_ends.duration_since(SystemTime::now()).unwrap_or_default();
-    (left < WARNED_BEFORE).then(|| {
-        let title = format!(
-            "The certificate of this node has {} left",
-            counted(left.as_secs() / 86_400, "full day", "full days")
-        );
-        ClusterProblem::new(PageTone::Warning, "expires", title, PageAddress::of("nodes"))
-            .fact("Why", "A node with an expired certificate cannot connect. Other nodes may be due on the same day.")
-            .fact("To do", "Run `pando certs renew`. Nodes load a new certificate without a restart.")
-    })
+        .since(since)
 }
 
 fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
@@ -115,11 +172,12 @@ fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
     let title = format!("Node {name} is {state}");
     let problem = ClusterProblem::new(PageTone::of_node(row.state), &state, title, PageAddress::of_node(name));
     let children = counted(row.children, "child", "children");
-    let why = || {
-        let event =
-            cluster.events.values().rev().find(|event| event.path.is_none() && event.node.as_ref() == Some(name));
-        event.map_or_else(|| "It has no session with the leader.".into(), |event| event.sentence().into_owned())
-    };
+    let event = (row.state != NodeState::Up)
+        .then(|| cluster.events.values().rev().find(|event| event.path.is_none() && event.node.as_ref() == Some(name)))
+        .flatten();
+    let why =
+        || event.map_or_else(|| "It has no session with the leader.".into(), |event| event.sentence().into_owned());
+    let problem = problem.since(event.map(|event| event.wall));
     Some(match row.state {
         NodeState::Up => return None,
         NodeState::Down if cluster.head.standing.members.contains_key(name) => problem.fact("Why", why()).fact(
@@ -151,6 +209,7 @@ fn of_update(cluster: &Cluster, row: &TreeRow) -> Option<ClusterProblem> {
         None => ClusterProblem::new(PageTone::Quiet, "updating", format!("{path} is being updated"), address)
             .fact("Now", progress),
         Some(why) => ClusterProblem::new(PageTone::Bad, "halted", format!("The update of {path} has halted"), address)
+            .since(last_event(cluster, EventKind::UpdateHalted, path))
             .fact("Why", why)
             .fact("To do", "Revert to the previous spec, or apply a corrected one.")
             .helped_by(PageAction::Revert(Path::root(&path.tree()))),
@@ -163,6 +222,17 @@ struct MemberTrouble<'a> {
     tone: PageTone,
     phrase: &'static str,
     others: usize,
+}
+
+impl MemberTrouble<'_> {
+    /// A word for the supervisors above it.
+    fn label(&self) -> String {
+        match self.row.verdict {
+            Verdict::Failed => "failed child".into(),
+            verdict if PageTone::of_verdict(verdict) != self.tone => "unwell child".into(),
+            verdict => word(verdict),
+        }
+    }
 }
 
 fn troubled_members(survey: &StateSurvey) -> Vec<MemberTrouble<'_>> {
@@ -245,8 +315,24 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         return Some(problem);
     }
     if let Some(reason) = row.waiting.as_ref().filter(|_| row.verdict == Verdict::Waiting) {
-        return Some(problem.fact("Waits", reason));
+        return Some(problem.fact("Waits", reason).since(last_event(&survey.cluster, EventKind::ChildWaiting, path)));
     }
+    let began = |kind| last_event(&survey.cluster, kind, path);
+    problem.since = match row.verdict {
+        Verdict::Unreachable => began(EventKind::ChildUnreachable),
+        Verdict::Quarantined => began(EventKind::MemberQuarantined),
+        _ if survey.cluster.run(path).is_some_and(pando_supervision::cluster::Run::fails_a_check) => {
+            began(EventKind::ChildUnhealthy)
+        }
+        Verdict::Short => began(EventKind::ChildAssigned),
+        _ => {
+            // A supervisor fails long after the child that caused it began to fail.
+            let culprit = explanation.last.as_ref().and_then(CauseChain::innermost).map_or(path, |cause| &cause.path);
+            began(EventKind::WorkerSick)
+                .filter(|_| row.restart_rate == 0)
+                .or_else(|| failing_since(&survey.cluster, culprit))
+        }
+    };
     if let Some(cause) =
         explanation.last.as_ref().and_then(CauseChain::innermost).filter(|cause| cause.class != CauseClass::Stopped)
     {
@@ -267,70 +353,4 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
     } else {
         problem.fact("Next", &explanation.next)
     })
-}
-
-fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
-    let (path, mut found) = (&row.path, Vec::new());
-    let problem = |tone, label, what: &str| {
-        ClusterProblem::new(tone, label, format!("{path} {what}"), PageAddress::at("mailbox", path))
-    };
-    let stored = row.scheduled + row.waiting + row.in_flight + row.dead;
-    if !row.closed && (stored * 10 >= row.max_messages * 9 || row.bytes * 10 >= row.max_bytes * 9) {
-        let (messages, bytes) = (number(row.max_messages), size(row.max_bytes));
-        found.push(
-            problem(PageTone::Bad, "full", "is running out of room for messages")
-                .fact(
-                    "Why",
-                    format!("It holds {} of {messages} messages and {} of {bytes}.", number(stored), size(row.bytes)),
-                )
-                .fact("To do", "Add workers, purge dead letters, or raise the limits in the spec."),
-        );
-    }
-    let waiting = counted(row.waiting, "waiting message", "waiting messages");
-    let mailbox = cluster.mailbox(path);
-    let overfull: Vec<&str> = mailbox.iter().flat_map(|mailbox| &mailbox.overfull_targets).map(Path::as_str).collect();
-    if row.paused {
-        found.push(
-            problem(PageTone::Quiet, "paused", &format!("is paused with {waiting}"))
-                .helped_by(PageAction::Resume(path.clone())),
-        );
-    } else if !overfull.is_empty() {
-        found.push(
-            problem(PageTone::Warning, "blocked", "is paused until there is room for its results")
-                .fact("Why", format!("Its follow-ups or its state have overfilled {}.", overfull.join(", ")))
-                .fact(
-                    "To do",
-                    "If nothing drains there, raise the limits in the spec, purge messages or delete state.",
-                ),
-        );
-    } else if let Some(why) = blockage(row) {
-        found.push(problem(PageTone::Warning, "blocked", &format!("cannot deliver {waiting}")).fact("Why", why));
-    }
-    if let held @ 1.. = mailbox.map_or(0, |mailbox| mailbox.key_summary().held) {
-        found.push(
-            problem(PageTone::Warning, "held keys", &format!("has {}", counted(held, "held key", "held keys")))
-                .fact("Why", "A message has failed for good, and the later messages of its key wait.")
-                .fact("To do", "Redrive or purge the dead letter of each held key."),
-        );
-    }
-    if let Some((_, newest)) = mailbox.and_then(|mailbox| mailbox.dead.get_max()) {
-        let action = if row.closed { PageAction::PurgeDead } else { PageAction::Redrive };
-        found.push(
-            problem(
-                PageTone::Warning,
-                "dead letters",
-                &format!("has {}", counted(row.dead, "dead letter", "dead letters")),
-            )
-            .fact("Example", excerpt(&newest.why))
-            .helped_by(action(path.clone())),
-        );
-    }
-    found
-}
-
-/// Why a mailbox delivers nothing. A retry delay alone is no problem.
-pub fn blockage(row: &MailboxRow) -> Option<&String> {
-    row.blocked
-        .as_ref()
-        .filter(|_| row.delayed < row.waiting || row.workers.iter().all(|worker| worker.sick || worker.node.is_none()))
 }

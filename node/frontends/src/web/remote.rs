@@ -31,7 +31,7 @@ struct RemoteReport {
 }
 
 impl RemoteReports {
-    /// The newest answer, and a number that changes with it. The caller must have the permission to read everything.
+    /// The newest answer, and a number that changes with it. The caller must be allowed to make this query.
     pub async fn newest(&self, api: &Arc<Api>, caller: &Caller, query: Query) -> Option<(u32, Arc<Found>)> {
         let mut first = {
             let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);

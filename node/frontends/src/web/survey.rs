@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
@@ -11,14 +11,13 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Explanation, NodeRow, TreeRow, Verdict};
 use pando_supervision::tree::specs;
-use pando_supervision::{Cluster, mail, report};
+use pando_supervision::{Cluster, Event, mail, report};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::problems::{self, ProblemList};
-use crate::api::Inspection;
+use crate::api::{Inspection, Trends};
 use crate::threads::Pool;
-use crate::transport::Credentials;
 
 /// Verdicts and rates change with time alone. An idle leader writes an entry a little more often than this.
 const LIFETIME: Duration = Duration::from_secs(11);
@@ -33,13 +32,15 @@ const SHARED_PER_MEMBER: Duration = Duration::from_micros(10);
 pub struct StateSurvey {
     /// The version of its pages. A survey that shows nothing new takes over the id of the one before.
     pub id: u64,
+    /// The whole state. A page that lists something from it must ask [`Self::shows`].
     pub cluster: Cluster,
+    /// The path to which the callers of this survey are limited.
+    pub within: Option<Path>,
+    pub trends: Trends,
     pub leader: Option<NodeName>,
     pub troubles: Vec<Trouble>,
     /// When it was taken, in milliseconds since the Unix epoch.
     pub wall: u64,
-    /// When the certificate of this node expires.
-    pub certificate_ends: SystemTime,
     applied: u64,
     taken: Instant,
     id_since: Instant,
@@ -51,9 +52,25 @@ pub struct StateSurvey {
 }
 
 impl StateSurvey {
+    /// Whether its callers may see what is at `path`.
+    pub fn shows(&self, path: &Path) -> bool {
+        self.within.as_ref().is_none_or(|within| path.is_within(within))
+    }
+
+    /// The depth of the outermost members.
+    pub fn top(&self) -> usize {
+        self.within.as_ref().map_or(1, Path::depth)
+    }
+
+    /// The events, the oldest first.
+    pub fn events(&self) -> impl DoubleEndedIterator<Item = &Event> {
+        let is_shown = |event: &&Event| event.path.as_ref().map_or(self.within.is_none(), |path| self.shows(path));
+        self.cluster.events.values().map(|event| &**event).filter(is_shown)
+    }
+
     /// All members, in tree order.
     pub fn rows(&self) -> &[TreeRow] {
-        self.rows.get_or_init(|| report::tree(&self.cluster, None))
+        self.rows.get_or_init(|| report::tree(&self.cluster, self.within.as_ref()))
     }
 
     /// The member at `path` and those below it.
@@ -64,7 +81,7 @@ impl StateSurvey {
     }
 
     pub fn nodes(&self) -> &[NodeRow] {
-        self.nodes.get_or_init(|| report::nodes(&self.cluster))
+        self.nodes.get_or_init(|| if self.within.is_some() { Vec::new() } else { report::nodes(&self.cluster) })
     }
 
     pub fn node(&self, name: &NodeName) -> Result<&NodeRow, Rejection> {
@@ -72,7 +89,7 @@ impl StateSurvey {
     }
 
     pub fn mailboxes(&self) -> &[MailboxRow] {
-        self.mailboxes.get_or_init(|| mail::report::mailboxes(&self.cluster, None).unwrap_or_default())
+        self.mailboxes.get_or_init(|| mail::report::mailboxes(&self.cluster, self.within.as_ref()).unwrap_or_default())
     }
 
     pub fn mailbox(&self, path: &Path) -> Result<&MailboxRow, Rejection> {
@@ -89,7 +106,8 @@ impl StateSurvey {
         if let Some(explanation) = known.get(path) {
             return Ok(explanation.clone());
         }
-        let missing = || Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(&self.cluster, path) };
+        let nearest = || specs::nearest(&self.cluster, path).filter(|nearest| self.shows(nearest));
+        let missing = || Rejection::NoSuchPath { path: path.clone(), nearest: nearest() };
         let explanation = Arc::new(report::explain(&self.cluster, path).ok_or_else(missing)?);
         known.insert(path.clone(), explanation.clone());
         Ok(explanation)
@@ -111,16 +129,27 @@ impl StateSurvey {
     }
 }
 
-/// Holds the newest survey, and the task that frees it at the end of its lifetime.
+/// A survey, and the task that frees it at the end of its lifetime.
+type KeptSurvey = (Weak<StateSurvey>, JoinSet<()>);
+
+/// Holds the newest survey for each path to which callers are limited.
 #[derive(Default)]
-pub struct SurveyCache(Mutex<(Weak<StateSurvey>, JoinSet<()>)>);
+pub struct SurveyCache(Mutex<BTreeMap<Option<Path>, KeptSurvey>>);
 
 impl SurveyCache {
     /// A survey of the current state. With `may_lag` it may be a moment old.
-    pub fn current(&self, inspection: &Inspection<'_>, credentials: &Credentials, may_lag: bool) -> Arc<StateSurvey> {
+    pub fn current(
+        &self,
+        inspection: &Inspection<'_>,
+        trends: &Trends,
+        within: Option<&Path>,
+        may_lag: bool,
+    ) -> Arc<StateSurvey> {
         let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
-        let troubles = inspection.troubles();
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let troubles = if within.is_some() { Vec::new() } else { inspection.troubles() };
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, (survey, _)| survey.strong_count() > 0);
+        let newest = all.entry(within.cloned()).or_default();
         let previous = newest.0.upgrade().filter(|survey| survey.leader == leader && survey.troubles == troubles);
         if let Some(survey) = previous.clone() {
             let shared_for = SHARED_FOR + SHARED_PER_MEMBER.mul_f64(survey.cluster.members.len() as f64);
@@ -140,7 +169,8 @@ impl SurveyCache {
             leader,
             troubles,
             wall: human::now(),
-            certificate_ends: credentials.now().valid_until(),
+            within: within.cloned(),
+            trends: trends.clone(),
             applied,
             taken: Instant::now(),
             rows: OnceLock::new(),

@@ -18,7 +18,7 @@ use crate::threads::Pool;
 
 /// The newest lines that are kept. With [`LINE_BYTES`] they fit the memory that the API reserves for a stream.
 pub const LINES_KEPT: usize = 200;
-const LINE_BYTES: usize = 1_000;
+pub const LINE_BYTES: usize = 1_000;
 /// A stream ends if no page has asked for it in this time.
 const UNUSED: Duration = Duration::from_secs(10);
 /// A new page waits this long for the first lines.
@@ -46,7 +46,7 @@ struct TailFollower {
 }
 
 impl LogTails {
-    /// The newest lines at and below `path`. The caller must have the permission to read everything.
+    /// The newest lines at and below `path`. The caller must be allowed to read them.
     pub async fn follow(&self, api: &Arc<Api>, caller: &Caller, path: Path) -> LogTail {
         let (mut tail, is_new) = {
             let mut followers = self.0.lock().unwrap_or_else(PoisonError::into_inner);

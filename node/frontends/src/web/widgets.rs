@@ -10,6 +10,7 @@ use pando_protocol::{human, safe_text, timestamp};
 use serde::Serialize;
 
 use super::address::PageAddress;
+use super::sorting;
 
 /// The rows on one page of a list.
 pub const PAGE_ROWS: usize = 100;
@@ -130,6 +131,11 @@ pub fn ago(at: u64) -> Markup {
     html! { span.ago { (since(at)) " ago" } }
 }
 
+/// A time in UTC, and how long ago that was.
+pub fn when(at: u64) -> Markup {
+    html! { (timestamp::to_second(at).replace('T', " ").replace('Z', " UTC")) ", " (ago(at)) }
+}
+
 pub fn member_link(path: &Path) -> Markup {
     html! { a href=(PageAddress::at("tree", path)) { (path) } }
 }
@@ -159,6 +165,16 @@ pub fn table<const N: usize>(
     rows: impl IntoIterator<Item = (String, [Markup; N])>,
     if_empty: &str,
 ) -> Markup {
+    sortable_table(None, columns, rows, if_empty)
+}
+
+/// A table on the page at `address`. The heading of each column with the class `sorts` is a link that sorts by it.
+pub fn sortable_table<const N: usize>(
+    address: Option<&PageAddress>,
+    columns: [(&str, &str); N],
+    rows: impl IntoIterator<Item = (String, [Markup; N])>,
+    if_empty: &str,
+) -> Markup {
     let rows: Vec<_> = rows.into_iter().collect();
     let is_used = |column: &usize| rows.iter().any(|(_, cells)| !cells[*column].0.is_empty());
     let used: Vec<usize> = (0..N).filter(is_used).collect();
@@ -166,7 +182,9 @@ pub fn table<const N: usize>(
     html! {
         @if rows.is_empty() { p.empty { (sentence(if_empty)) } } @else {
             div.scroll { table {
-                thead { tr { @for &column in &used { th scope="col" class=[class(column)] { (columns[column].0) } } } }
+                thead { tr { @for &column in &used {
+                    (sorting::heading(address.filter(|_| columns[column].1.contains("sorts")), columns[column].0, class(column)))
+                } } }
                 tbody { @for (key, cells) in &rows {
                     tr data-key=(key) { @for &column in &used { td class=[class(column)] { (cells[column]) } } }
                 } }
@@ -200,7 +218,7 @@ pub fn paged(address: &PageAddress, total: usize) -> (Range<usize>, Markup) {
 pub fn filter(address: &PageAddress, label: &str, fields: Markup) -> Markup {
     html! {
         form.filter action=(PageAddress::of(address.page())) {
-            (hidden(address, &["path", "node"]))
+            (hidden(address, &["path", "node", "sort", "error"]))
             input type="search" name="text" value=(address.text("text"))
                 placeholder=(label) aria-label=(label) maxlength="500";
             (fields)

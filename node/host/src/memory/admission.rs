@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pando_protocol::backup::RestoreAction;
+use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::codec;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{ClientId, NodeName};
@@ -45,10 +45,12 @@ impl<'a> Admission<'a> {
         let (node, capacity) = &*self.smallest.get_or_insert_with(|| self.capacities.smallest(self.cluster));
         let added = self.added + growth;
         let holds = weight(self.cluster);
+        let replaces_state =
+            matches!(&write.change, Change::Restore(step) if !matches!(step.action, RestoreAction::Tree(..)));
         let fits = match write.change.operation() {
             Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
             // The cluster is empty, so its current use says nothing about what it can hold.
-            Operation::Restore(_) => growth <= capacity.planned + ALWAYS,
+            _ if replaces_state => growth <= capacity.planned + ALWAYS,
             _ => holds + added <= capacity.now + ALWAYS,
         };
         let id = (write.client, write.sequence);
@@ -66,7 +68,7 @@ impl<'a> Admission<'a> {
         }
         let why = format!(
             "has memory for {} MiB of messages and trees, and this request would make them {} MiB (the node may use {})",
-            (if matches!(write.change, Change::Restore(_)) { capacity.planned } else { capacity.now }) >> 20,
+            (if replaces_state { capacity.planned } else { capacity.now }) >> 20,
             (holds + added).div_ceil(1 << 20),
             capacity.limit
         );
@@ -123,6 +125,12 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
             // The number comes from a file, and must not overflow a sum.
             RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
             RestoreAction::Add { .. } | RestoreAction::Finish { .. } => 0,
+            RestoreAction::Tree(_, TreeStep::Begin { .. }) => 0,
+            // The size of the tree shows only while it arrives. A mailbox states its size before its messages follow.
+            RestoreAction::Tree(..) => cluster.restore.as_ref().map_or(0, |restore| {
+                let staged = &restore.staged;
+                staged.members.len() as u64 * MEMBER_BYTES + staged.mail.values().map(|one| one.bytes).sum::<u64>()
+            }),
         },
         Operation::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))

@@ -10,11 +10,13 @@
 //! open stay open. The guard reads the folder itself when it has something to report, and QUIC's reset keys stay those with
 //! which the process began, since its connections carry what was made of them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use pando_protocol::client::identity::{Identity, IdentityError, IdentityFiles, PeerName};
+use pando_protocol::client::identity::{CERTIFICATE_FILE, Identity, IdentityError, IdentityFiles, PeerName};
 use pando_protocol::client::quic::{self, Tuning};
+use pando_protocol::replace::FileReplacement;
 use quinn::Endpoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,7 +26,11 @@ use crate::threads::DiskThreads;
 
 /// Who this node is on the network, as of now. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Credentials(watch::Receiver<Identity>, super::Affiliation);
+pub struct Credentials {
+    shown: watch::Receiver<Identity>,
+    affiliation: super::Affiliation,
+    folder: Arc<Path>,
+}
 
 /// Takes renewed certificates over.
 pub struct Renewal {
@@ -81,26 +87,65 @@ impl Credentials {
         tuning: Tuning,
     ) -> (Self, Renewal) {
         let (shown, credentials) = watch::channel(identity);
+        let credentials = Self { shown: credentials, affiliation: Default::default(), folder: folder.as_path().into() };
         let (trouble, warned_of_end) = (None, None);
         let renewal = Renewal { folder, endpoint, tuning, shown, taken: files, trouble, warned_of_end };
-        (Self(credentials, Default::default()), renewal)
+        (credentials, renewal)
     }
 
     /// Those that never change.
     #[cfg(any(test, feature = "fixtures"))]
     pub fn fixed(identity: Identity) -> Self {
-        Self(watch::channel(identity).1, Default::default())
+        Self { shown: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
     }
 
     /// The cluster that this node belongs to.
     pub fn affiliation(&self) -> &super::Affiliation {
-        &self.1
+        &self.affiliation
     }
 
     /// The identity for a handshake that begins now.
     pub fn now(&self) -> Identity {
-        self.0.borrow().clone()
+        self.shown.borrow().clone()
     }
+
+    /// Stores a new certificate for the present key, and waits until the node shows it. Only one file changes, so a
+    /// crash cannot leave a key and a certificate that do not match.
+    ///
+    /// # Errors
+    /// The end of a sentence about this node.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    pub async fn install(&self, certificate: String) -> Result<(), String> {
+        let (folder, own) = (self.folder.clone(), self.now());
+        let store = move || {
+            let files = IdentityFiles::read(&folder).map(|files| files.with_certificate(&certificate));
+            let identity = files.map_err(Unfit::from).and_then(|files| fitting(&files, &own));
+            let identity = identity.map_err(|why| format!("cannot use the new certificate: {why}"))?;
+            let file = folder.join(CERTIFICATE_FILE);
+            FileReplacement::of(&file).keeping_access(0o644).write(certificate.as_bytes()).map_err(|error| {
+                format!("cannot write {}: {error}; let its user write there, or copy new files by hand", file.display())
+            })?;
+            Ok::<_, String>(identity)
+        };
+        let (new, mut shown) = (DiskThreads::Bulk.run(store).await?, self.shown.clone());
+        let is_shown = shown.wait_for(|shown| shown.certificate() == new.certificate());
+        match tokio::time::timeout(BETWEEN_LOOKS * 3, is_shown).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err("has stored the new certificate, but does not use it yet: look at its log".into()),
+        }
+    }
+}
+
+/// The identity in these files, if it can take the place of `shown`.
+fn fitting(files: &IdentityFiles, shown: &Identity) -> Result<Identity, Unfit> {
+    let identity = Identity::from_files(files)?;
+    if identity.own() != shown.own() {
+        return Err(Unfit::OtherHolder { found: identity.own().clone(), own: shown.own().clone() });
+    }
+    if !identity.has_the_authority_of(shown) {
+        return Err(Unfit::OtherAuthority);
+    }
+    Ok(identity)
 }
 
 impl Renewal {
@@ -135,7 +180,8 @@ impl Renewal {
             self.trouble = None;
             return Seen::Same;
         }
-        match read.map_err(Unfit::from).and_then(|files| Ok((self.fitting(&files)?, files))) {
+        let shown = self.shown.borrow().clone();
+        match read.map_err(Unfit::from).and_then(|files| Ok((fitting(&files, &shown)?, files))) {
             Ok((identity, files)) => {
                 // Before anybody dials with it, so that no peer meets the old one where it heard of the new.
                 quic::accept_as(&self.endpoint, &identity, &self.tuning);
@@ -154,17 +200,6 @@ impl Renewal {
                 Seen::Trouble { why, is_news: times == 2 }
             }
         }
-    }
-
-    fn fitting(&self, files: &IdentityFiles) -> Result<Identity, Unfit> {
-        let (identity, shown) = (Identity::from_files(files)?, self.shown.borrow());
-        if identity.own() != shown.own() {
-            return Err(Unfit::OtherHolder { found: identity.own().clone(), own: shown.own().clone() });
-        }
-        if !identity.has_the_authority_of(&shown) {
-            return Err(Unfit::OtherAuthority);
-        }
-        Ok(identity)
     }
 
     fn warn_of_end(&mut self) {

@@ -132,6 +132,11 @@ impl Peers {
         self.0.credentials.affiliation()
     }
 
+    /// The certificate with which this node dials.
+    pub fn credentials(&self) -> &Credentials {
+        &self.0.credentials
+    }
+
     /// The connection to the node `name`, which is dialled at `address` (`host:port`, resolved at each dial) if there is none.
     /// Its certificate is verified to be that node's.
     ///

@@ -25,13 +25,16 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 pub(super) const INCARNATIONS_A_SECOND: u64 = 1_000;
 pub(super) const MESSAGES_A_SECOND: u64 = 1_000_000;
 /// These eleven days are added to the age of a backup, because clocks may be wrong.
-const SPARE_SECONDS: u64 = 1_000_000;
+pub(super) const SPARE_SECONDS: u64 = 1_000_000;
 
 impl Transition<'_> {
     /// Takes one step of a restore. A step that is refused changes nothing.
     pub fn restore(&mut self, step: &RestoreStep) -> Result<Vec<Difference>, Rejection> {
-        ensure_empty(self.cluster)?;
+        if !matches!(step.action, RestoreAction::Tree(..)) {
+            ensure_empty(self.cluster)?;
+        }
         let (pieces, staged) = match &step.action {
+            RestoreAction::Tree(tree, part) => return self.restore_tree(step.backup, tree, part),
             RestoreAction::Begin(summary) => {
                 ensure_rules(self.cluster, summary.rules)?;
                 (0, Cluster::default())
@@ -47,7 +50,7 @@ impl Transition<'_> {
                 return Ok(Vec::new());
             }
         };
-        let progress = RestoreProgress { backup: step.backup, pieces, at: self.now() };
+        let progress = RestoreProgress { backup: step.backup, pieces, at: self.now(), of_tree: None };
         self.cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
         Ok(Vec::new())
     }
@@ -68,7 +71,8 @@ impl Transition<'_> {
 /// Drops a restore that cannot finish any more, or whose client has gone away.
 pub(crate) fn drop_abandoned_restore(cluster: &mut Cluster) {
     if let Some(restore) = &cluster.restore
-        && (cluster.head.now >= restore.progress.at + ABANDONED_AFTER || ensure_empty(cluster).is_err())
+        && (cluster.head.now >= restore.progress.at + ABANDONED_AFTER
+            || (restore.progress.of_tree.is_none() && ensure_empty(cluster).is_err()))
     {
         cluster.restore = None;
     }
@@ -88,7 +92,7 @@ fn ensure_empty(cluster: &Cluster) -> Result<(), Rejection> {
     )))
 }
 
-fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejection> {
+pub(super) fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejection> {
     if cluster.follows(needed) {
         return Ok(());
     }
@@ -99,7 +103,7 @@ fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejection> {
 }
 
 /// The parts that have arrived, if they are exactly the first `pieces` of this backup.
-fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Cluster, Rejection> {
+pub(super) fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Cluster, Rejection> {
     match cluster.restore.as_deref() {
         Some(UnfinishedRestore { progress, staged }) if (progress.backup, progress.pieces) == (backup, pieces) => {
             Ok(staged.clone())
@@ -116,7 +120,7 @@ fn with_piece(staged: Cluster, is_first: bool, piece: &Payload) -> Option<Cluste
 }
 
 /// The text has no details, because they could differ between builds and the state stores the reply.
-fn damaged() -> Rejection {
+pub(super) fn damaged() -> Rejection {
     Rejection::NotRestored("its content is damaged; use another backup".into())
 }
 
@@ -161,5 +165,6 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     saved.head.reply_bytes = head.reply_bytes;
     saved.head.standing = head.standing;
     saved.head.cluster_id = head.cluster_id;
+    saved.head.revoked = head.revoked.union_with(take(&mut saved.head.revoked), u64::max);
     Cluster { nodes, events, clients, client_ages, answered, ..saved }
 }

@@ -27,6 +27,12 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         EventFacts::NoLongerReady { failure } => {
             format!("{path} is no longer ready on {node}: the readiness check {failure}")
         }
+        EventFacts::CertificatesRevoked { name } => format!("the certificates of {name} were revoked"),
+        EventFacts::TreeRestored { messages, dead_letters } => format!(
+            "{path} was restored from a backup with {} and {}; it is stopped",
+            pando_protocol::human::count(*messages, "message"),
+            pando_protocol::human::count(*dead_letters, "dead letter")
+        ),
         EventFacts::ReadyAgain => format!("{path} is ready again on {node}"),
         EventFacts::UnreachableUntilReplaced { wait } => format!(
             "{path} is unreachable: {node} is silent, and the child is replaced in {} unless {node} returns",

@@ -139,6 +139,9 @@ pub struct Head {
     /// The id of the cluster. It never changes, and a backup does not contain it.
     #[serde(default, with = "added::StateClusterId")]
     pub cluster_id: Option<pando_protocol::ids::ClusterId>,
+    /// The certificates of each name are refused if they were made until this wall-clock time.
+    #[serde(default, with = "added::Revocations")]
+    pub revoked: OrdMap<NodeName, u64>,
 }
 
 impl Default for Head {
@@ -158,6 +161,7 @@ impl Default for Head {
             loss_watch: Arc::default(),
             standing: Arc::default(),
             cluster_id: None,
+            revoked: OrdMap::new(),
         }
     }
 }

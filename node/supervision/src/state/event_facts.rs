@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::ids::{Incarnation, NodeName, Path};
 use serde::{Deserialize, Serialize};
 
 use crate::command::EventKind;
@@ -91,6 +91,18 @@ pub enum EventFacts {
     SpareAdded,
     /// A pool no longer needs a spare worker.
     SpareRemoved,
+    /// An admin has revoked the certificates of a person or program.
+    CertificatesRevoked {
+        /// The name in them.
+        name: NodeName,
+    },
+    /// An admin has restored one tree from a backup.
+    TreeRestored {
+        /// The messages that came back with it, including scheduled ones.
+        messages: u64,
+        /// Its dead letters.
+        dead_letters: u64,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -136,6 +148,8 @@ impl EventFacts {
             Self::StatesDeleted { .. } => EventKind::MailPurged,
             Self::SpareAdded => EventKind::ChildSpawned,
             Self::SpareRemoved => EventKind::RemovalRequested,
+            Self::CertificatesRevoked { .. } => EventKind::CertificateRevoked,
+            Self::TreeRestored { .. } => EventKind::BackupRestored,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::added;
 use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::Cluster;
@@ -24,4 +25,16 @@ pub struct RestoreProgress {
     pub pieces: u64,
     /// The cluster time of the latest step.
     pub at: Duration,
+    /// It is set if only one tree is restored.
+    #[serde(default, with = "added::TreeRestore")]
+    pub of_tree: Option<BackupMoment>,
+}
+
+/// When a backup was saved, by the time of the cluster that restores it. That may be before this cluster began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupMoment {
+    /// The cluster time at which the restore began.
+    pub begun: Duration,
+    /// The age of the backup at that time.
+    pub age: Duration,
 }

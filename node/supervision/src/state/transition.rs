@@ -166,6 +166,11 @@ impl<'a> Transition<'a> {
     pub fn report(&mut self, path: &Path, node: Option<&NodeName>, facts: EventFacts) {
         self.events.push(self.cluster.add_event(facts.kind(), Some(path), node, String::new(), Some(facts), self.wall));
     }
+
+    /// Works like [`Self::report`] for an event without a path or a node.
+    pub fn report_about_cluster(&mut self, facts: EventFacts) {
+        self.events.push(self.cluster.add_event(facts.kind(), None, None, String::new(), Some(facts), self.wall));
+    }
 }
 
 impl Cluster {

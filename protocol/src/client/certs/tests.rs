@@ -4,6 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 
+const DAY: Duration = BACKDATED;
+
 fn n1() -> NodeName {
     "n1".parse().unwrap()
 }
@@ -65,7 +67,7 @@ fn keys_use_the_curve_with_fast_handshakes() {
 fn an_authority_with_another_curve_still_issues_certificates() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap();
     let certificate = authority_params("grove").unwrap().self_signed(&key).unwrap();
     fs::write(folder.path().join(CA_KEY_FILE), key.serialize_pem()).unwrap();
     fs::write(folder.path().join(CA_FILE), certificate.pem()).unwrap();
@@ -170,4 +172,20 @@ fn half_an_authority_and_a_wrong_key_are_refused() {
     fs::remove_file(folder.path().join(CA_KEY_FILE)).unwrap();
     let half = Authority::create_or_load(folder.path(), "grove");
     assert!(matches!(half, Err(CertsError::HalfAnAuthority { .. })));
+}
+
+#[test]
+fn a_nodes_certificate_is_extended_for_the_same_key_and_only_for_its_holder() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [own, foreign] = [0, 1].map(|index| Authority::create_or_load(folders[index].path(), "grove").unwrap());
+    let (n1, n2) = ("n1".parse().unwrap(), "n2".parse().unwrap());
+    for algorithm in [&PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384] {
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let old = certificate_params(&own.node(&n1), DAY).unwrap().signed_by(&key, &own.issuer).unwrap();
+        let new = own.extend(&n1, old.der()).unwrap();
+        let files = identity::IdentityFiles::new(Path::new("n1"), &own.pem, &new, &key.serialize_pem());
+        assert!(Identity::from_files(&files).unwrap().valid_until() > SystemTime::now() + DAY * 364);
+        assert!(identity::made_at(&[old.der().clone()]).abs_diff(crate::human::now()) < 60_000);
+        assert!(own.extend(&n2, old.der()).is_err() && foreign.extend(&n1, old.der()).is_err());
+    }
 }

@@ -54,6 +54,14 @@ pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
 }
 
 fn drive(seed: u64, actions: usize) -> Result<Books, String> {
+    play(seed, actions).map(|sim| sim.books)
+}
+
+/// Takes random actions, and then heals everything. The result has the whole log.
+///
+/// # Errors
+/// A check has failed.
+pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
     let mut dice = Dice::new(seed);
     let trouble = *dice
         .pick(&[Trouble::Messages, Trouble::Messages, Trouble::Kills, Trouble::OneBroken, Trouble::Deploys])
@@ -85,7 +93,7 @@ fn drive(seed: u64, actions: usize) -> Result<Books, String> {
     }
     heal(&mut sim, &nodes, &mut dice)?;
     sim.replay(dice.below(sim.log.len()))?;
-    Ok(sim.books)
+    Ok(sim)
 }
 
 /// Nodes are lost one at a time, each back before the next, and no message does harm: so none is set aside, and once all is well

@@ -16,7 +16,7 @@ use crate::waiting::{self, WaitProgress};
 /// Once a restore has begun, each step waits this long for a leader, so that a slow election does not waste the work.
 const STEP_LIMIT: Duration = Duration::from_secs(60);
 
-/// Restores the backup in `path`. The cluster stays empty unless every step succeeds.
+/// Restores the backup in `path`. The cluster stays as it is unless every step succeeds.
 pub async fn restore(connection: &Connection, path: &Path, backup: &mut VerifiedBackup) -> Result<(), Failure> {
     let mut progress = ProgressLine::new();
     while let Some(request) = backup.next_request().map_err(|error| unusable(path, error))? {

@@ -1,5 +1,6 @@
 //! Creates, lists and revokes tokens.
 
+use pando_protocol::added::TEAMS;
 use pando_protocol::ids::TokenName;
 use pando_protocol::input;
 use pando_protocol::json::NewTokenJson;
@@ -27,7 +28,9 @@ pub fn routes() -> ApiRoutes {
     responses((status = 200, body = Vec<TokenRow>))
 )]
 async fn list_tokens(request: ApiRequest) -> ApiResult {
-    let (rows, view) = read!(request, Query::Tokens(None), Tokens);
+    // Under older rules no token has the role `operator`, and the leader may not know the exact query.
+    let is_upgrading = request.api.control.as_ref().is_some_and(|control| control.cluster().head.rules < TEAMS.since);
+    let (rows, view) = read!(request, if is_upgrading { Query::Tokens(None) } else { Query::AllTokens }, Tokens);
     request.page(rows, |row| row.name.as_str(), &view)
 }
 

@@ -15,6 +15,7 @@ use pando_supervision::report::reach;
 use pando_supervision::tree::{revert, specs};
 
 use super::{PageAction, letters};
+use crate::web::address::PageAddress;
 use crate::web::pages::{PageContent, PageVisit};
 use crate::web::survey::StateSurvey;
 use crate::web::widgets::{counted, excerpt, hidden, number, sentence, size, word};
@@ -77,7 +78,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if let PageAction::Scale(pool) = &action {
                 input type="hidden" name="size" value=(pool_size(pool, &visit.survey)?);
             }
-            @if let Some(spec) = spec { input type="hidden" name="spec" value=(spec); }
+            @if let Some(spec) = spec {
+                input type="hidden" name="spec" value=(spec);
+                p { a href=(PageAddress::of("spec").with("path", subject.text("path")).with("spec", spec)) { "Compare the values" } }
+            }
             div.buttons { button.primary.harsh[is_harsh] { (label) } (cancel) }
         }
     };

@@ -1,14 +1,20 @@
 //! Which dead letters an address means. The list and the actions share this, so an action affects what the list showed.
 
+use std::borrow::Cow;
+
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Letters};
 use pando_protocol::rejection::Rejection;
-use pando_supervision::mail::{self, MOVED_AT_ONCE};
+use pando_supervision::mail::{self, DeadLetter, MOVED_AT_ONCE};
 
+use crate::web::letter_errors::{error_of, group_of};
 use crate::web::pages::PageVisit;
 
 /// The parameters that select dead letters.
-pub const FILTERS: [&str; 3] = ["number", "cause", "text"];
+pub const FILTERS: [&str; 5] = ["number", "ticked", "cause", "text", "error"];
+
+/// The filter searches so many bytes of each payload, which keeps it quick for 100,000 letters.
+const PAYLOAD_SEARCHED: usize = 1 << 10;
 
 /// The numbers of the selected dead letters, in ascending order.
 pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
@@ -17,13 +23,38 @@ pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
         let kind = DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == word);
         kind.ok_or_else(|| Rejection::BadRequest(format!("{word:?} is not a cause of dead letters")))
     });
-    let letters = Letters {
-        cause: cause.transpose()?,
-        text: address.optional("text")?,
-        ..numbered(address.optional("number")?.as_slice())
-    };
+    let numbers = address.text("number").split(',').filter(|number| !number.is_empty()).map(|number| {
+        number
+            .trim()
+            .parse()
+            .map_err(|_| Rejection::BadRequest(format!("{number:?} is not the number of a dead letter")))
+    });
+    let numbers = numbers.collect::<Result<Vec<u64>, _>>()?;
+    // Without numbers, the action would cover all letters.
+    if numbers.is_empty() && !address.text("ticked").is_empty() {
+        return Err(Rejection::BadRequest("no dead letter is selected: go back, and tick at least one".into()));
+    }
+    let letters = Letters { cause: cause.transpose()?, ..numbered(&numbers) };
+    let (text, group) = (address.text("text"), address.optional::<u32>("error")?);
     let mailbox = cluster.mailbox(path).ok_or_else(|| Rejection::NoMailbox { path: path.clone(), nearest: None })?;
-    Ok(mail::select(mailbox, &letters, 0, cluster.head.now).collect())
+    let is_meant = |letter: &DeadLetter| {
+        group.is_none_or(|group| group_of(error_of(letter)) == group) && (text.is_empty() || mentions(letter, text))
+    };
+    let found = mail::select(mailbox, &letters, 0, cluster.head.now);
+    Ok(found.filter(|number| mailbox.dead.get(number).is_some_and(|letter| is_meant(letter))).collect())
+}
+
+fn mentions(letter: &DeadLetter, text: &str) -> bool {
+    let mut attempts = letter.trouble.attempts.iter();
+    letter.why.contains(text)
+        || attempts.any(|attempt| attempt.why.contains(text) || attempt.stderr.contains(text))
+        || payload_start(letter).contains(text)
+}
+
+/// The beginning of the payload as text. The list shows it, and its filter searches it.
+pub fn payload_start(letter: &DeadLetter) -> Cow<'_, str> {
+    let bytes = letter.content.payload.bytes();
+    String::from_utf8_lossy(&bytes[..bytes.len().min(PAYLOAD_SEARCHED)])
 }
 
 /// Splits the letters into as many changes as they need. No batch is empty, because that would mean all letters.

@@ -155,5 +155,5 @@ if (version) {
   document.addEventListener("visibilitychange", tick);
   setInterval(tick, POLL_MS);
   showAge();
-  scrollLogToEnd();
 }
+scrollLogToEnd();

@@ -45,7 +45,7 @@ pub fn recent(path: Option<&Path>, node: Option<&NodeName>, visit: &PageVisit) -
 }
 
 fn about<'a>(path: Option<&Path>, node: Option<&NodeName>, visit: &'a PageVisit) -> impl Iterator<Item = &'a Event> {
-    visit.survey.cluster.events.values().rev().map(|event| &**event).filter(move |event| {
+    visit.survey.events().rev().filter(move |event| {
         path.is_none_or(|path| event.path.as_ref().is_some_and(|own| own.is_within(path)))
             && (node.is_none() || event.node.as_ref() == node)
     })

@@ -1,4 +1,4 @@
-//! The newest lines that children wrote.
+//! The lines that children wrote: the newest ones live, and the stored ones by a search.
 
 use maud::{Markup, html};
 use pando_protocol::logs::CONTINUES_MARK;
@@ -7,8 +7,9 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::{safe_text, timestamp};
 
 use super::{PageContent, PageVisit};
+use crate::web::address::PageAddress;
 use crate::web::tails::LINES_KEPT;
-use crate::web::widgets::{card, filter, member_link, sentence};
+use crate::web::widgets::{card, filter, member_link, number, sentence};
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let path = visit.address.path()?;
@@ -20,11 +21,35 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let body = html! {
         h1 { "Log of " (member_link(&path)) }
         div.tall { (lines(visit)) }
-        p.muted {
-            (sentence(&format!("This page keeps the newest {LINES_KEPT} lines. `pando logs {path} --since 1h` shows more.")))
-        }
+        p.muted { "This page follows the newest " (LINES_KEPT) " lines." }
     };
     Ok(PageContent::new("Trees", format!("Log of {path}"), body))
+}
+
+pub fn stored_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let (address, path, found) = (&visit.address, visit.address.path()?, visit.stored.clone().unwrap_or_default());
+    let first = found.end - found.lines.len();
+    let neighbours = [("Older", first > 0, first), ("Newer", found.end < found.matches, found.end + LINES_KEPT)];
+    let lines = html! {
+        div #lines role="log" aria-label="Log lines" tabindex="0" {
+            @if found.lines.is_empty() { p { span { "No stored line matches." } } }
+            @for line in &found.lines { p.stderr[line.is_stderr] { (entry(line, visit.survey.wall)) } }
+        }
+        @if !found.lines.is_empty() {
+            nav.pager aria-label="Pages" {
+                span { "Lines " (number(first + 1)) " to " (number(found.end)) " of " (number(found.matches)) }
+                @for (label, exists, end) in neighbours {
+                    @if exists { a.button href=(address.clone().with("end", end)) { (label) } }
+                }
+            }
+        }
+    };
+    let body = html! {
+        h1 { "Stored log of " (member_link(&path)) }
+        @for note in &found.notes { p.banner.warning { (sentence(note)) } }
+        div.tall { (card("Log", filter(address, "Search all lines", html! {}), lines)) }
+    };
+    Ok(PageContent::new("Trees", format!("Stored log of {path}"), body))
 }
 
 pub fn lines(visit: &PageVisit) -> Markup {
@@ -47,7 +72,13 @@ pub fn lines(visit: &PageVisit) -> Markup {
             }
         }
     };
-    card("Log", filter(&visit.address, "Filter lines", html! {}), body)
+    let stored =
+        PageAddress::of("stored-log").with("path", visit.address.text("path")).with("text", visit.address.text("text"));
+    let tools = html! {
+        a #stored href=(stored) { @if text.is_empty() { "Older lines" } @else { "Search older lines too" } }
+        (filter(&visit.address, "Filter lines", html! {}))
+    };
+    card("Log", tools, body)
 }
 
 fn entry(line: &LogLine, now: u64) -> Markup {

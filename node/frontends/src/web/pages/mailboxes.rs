@@ -1,51 +1,73 @@
-//! The list of mailboxes, and the page of one with its dead letters.
+//! The list of mailboxes, and the page of one.
 
 use maud::{Markup, html};
-use pando_protocol::mail::{DeathKind, MailboxRow};
+use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
 
-use super::{PageContent, PageVisit, keys, message, scheduled};
-use crate::web::action::{PageAction, letters};
+use super::{PageContent, PageVisit, dead_letters, keys, message, scheduled, trends};
+use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
+use crate::web::backlog;
 use crate::web::problems::blockage;
+use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PageTone, ago, badge, card, choice, excerpt, figure, filter, member_link, node_link, number, paged, sentence,
-    since, size, table, word,
+    since, size, sortable_table, table, word,
 };
 
 /// The page of a mailbox shows so many waiting messages, and so many workers.
 pub(super) const SHOWN: usize = 20;
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
-    let mut mailboxes: Vec<_> = visit.survey.mailboxes().iter().collect();
-    mailboxes.sort_by_key(|row| state(row).0);
-    let (range, pager) = paged(&visit.address, mailboxes.len());
+    let (address, text) = (&visit.address, visit.address.text("text").to_lowercase());
+    let only_problems = address.text("show") == "problems";
+    let is_shown = |row: &&MailboxRow| {
+        row.path.as_str().contains(&text) && (!only_problems || state(row, visit).0 < PageTone::Quiet)
+    };
+    let mut mailboxes: Vec<_> = visit.survey.mailboxes().iter().filter(is_shown).collect();
+    mailboxes.sort_by_cached_key(|row| (state(row, visit).0, std::cmp::Reverse(row.waiting)));
+    sorting::sort(address, &mut mailboxes, |row, column| match column {
+        "state" => SortKey::number(state(row, visit).0 as u8),
+        "waiting" => SortKey::number(row.waiting),
+        "in flight" => SortKey::number(row.in_flight),
+        "dead" => SortKey::number(row.dead),
+        "sent per minute" => SortKey::number(row.enqueued_per_minute),
+        "done per minute" => SortKey::number(row.done_per_minute),
+        "oldest" => SortKey::Number(row.oldest_ms),
+        _ => SortKey::text(&row.path),
+    });
+    let (range, pager) = paged(address, mailboxes.len());
     let columns = [
-        ("Mailbox", "name"),
-        ("State", ""),
-        ("Waiting", "number"),
-        ("In flight", "number wide"),
-        ("Dead", "number"),
-        ("Sent per minute", "number wide"),
-        ("Done per minute", "number wide"),
-        ("Oldest", "number wide"),
+        ("Mailbox", "name sorts"),
+        ("State", "sorts"),
+        ("Waiting", "number sorts"),
+        ("In flight", "number wide sorts"),
+        ("Dead", "number sorts"),
+        ("Sent per minute", "number wide sorts"),
+        ("Done per minute", "number wide sorts"),
+        ("Oldest", "number wide sorts"),
     ];
     let rows = mailboxes[range].iter().map(|row| {
         let [waiting, in_flight, dead, sent, done] =
             [row.waiting, row.in_flight, row.dead, row.enqueued_per_minute, row.done_per_minute]
                 .map(|count| html! { (number(count)) });
         let (name, (tone, state)) =
-            (html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } }, state(row));
+            (html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } }, state(row, visit));
         (row.path.to_string(), [name, badge(tone, state), waiting, in_flight, dead, sent, done, oldest(row, visit)])
     });
-    let table = table(columns, rows, "There are no mailboxes. A child gets one with the key mailbox in its spec.");
-    PageContent::new("Mailboxes", "Mailboxes", html! { h1 { "Mailboxes" } div.card { (table) (pager) } })
+    let if_empty = match visit.survey.mailboxes() {
+        [] => "There are no mailboxes. A child gets one with the key mailbox in its spec.",
+        _ => "Nothing matches this filter.",
+    };
+    let list = html! { (sortable_table(Some(address), columns, rows, if_empty)) (pager) };
+    let tools = filter(address, "Filter by path", choice(address, "show", "all", &["problems"]));
+    PageContent::new("Mailboxes", "Mailboxes", html! { h1 { "Mailboxes" } (card("Queues", tools, list)) })
 }
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let row = visit.survey.mailbox(&visit.address.path()?)?;
-    let (path, (tone, state)) = (&row.path, state(row));
+    let (path, (tone, state)) = (&row.path, state(row, visit));
     let toggle = if row.paused { PageAction::Resume } else { PageAction::Pause };
     let body = html! {
         div.head {
@@ -53,6 +75,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if !row.closed { div.buttons { (toggle(path.clone()).button(visit)) } }
         }
         @if let Some(why) = &row.blocked { p.banner.warning { strong { "Nothing is delivered: " } (sentence(why)) } }
+        @if let Some(backlog) = backlog::find(&visit.survey.cluster, row).filter(|_| blockage(row).is_none()) {
+            p.banner.warning { strong { (backlog.size) } " " (backlog.outlook) }
+        }
         div.figures {
             (figure("Waiting", number(row.waiting), ""))
             @if row.oldest_ms.is_some() { (figure("Oldest", oldest(row, visit), "")) }
@@ -62,7 +87,8 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (figure("Dead letters", number(row.dead), ""))
             (figure("Size", size(row.bytes), &format!("of {}", size(row.max_bytes))))
         }
-        (dead_letters(row, visit)?)
+        (trends::of_mailbox(path, &visit.survey))
+        (dead_letters::cards(row, visit)?)
         @if row.waiting + row.in_flight > 0 { (queue(row, visit)?) }
         (keys::first(path, visit)?)
         @if row.scheduled > 0 { (scheduled::messages(row, visit)?) }
@@ -72,11 +98,12 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Mailboxes", format!("Mailbox {path}"), body))
 }
 
-fn state(row: &MailboxRow) -> (PageTone, &'static str) {
+fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, &'static str) {
     match row {
         MailboxRow { closed: true, .. } => (PageTone::Quiet, "closed"),
         MailboxRow { paused: true, .. } => (PageTone::Quiet, "paused"),
         _ if blockage(row).is_some() => (PageTone::Warning, "blocked"),
+        _ if backlog::find(&visit.survey.cluster, row).is_some() => (PageTone::Warning, "backlog"),
         MailboxRow { dead: 1.., .. } => (PageTone::Warning, "dead letters"),
         _ => (PageTone::Good, "healthy"),
     }
@@ -84,38 +111,6 @@ fn state(row: &MailboxRow) -> (PageTone, &'static str) {
 
 fn oldest(row: &MailboxRow, visit: &PageVisit) -> Markup {
     html! { @if let Some(age) = row.oldest_ms { (since(visit.survey.wall.saturating_sub(age))) } }
-}
-
-fn dead_letters(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let (path, address) = (&row.path, &visit.address);
-    let mut numbers = letters::selected(path, visit)?;
-    numbers.reverse();
-    let (range, pager) = paged(address, numbers.len());
-    let rows = numbers[range].iter().filter_map(|&number| {
-        let letter = visit.survey.cluster.mailbox(path)?.dead.get(&number)?;
-        let link = message::link(path, number, &letter.content.shown_id(number));
-        let key = keys::link(path, letter.content.key().map(|key| &**key));
-        Some((
-            number.to_string(),
-            [link, key, ago(letter.wall), html! { (word(letter.kind)) }, html! { (excerpt(&letter.why)) }],
-        ))
-    });
-    let if_empty = if row.dead == 0 { "There are no dead letters." } else { "No dead letter matches this filter." };
-    let columns = [("Id", "name"), ("Key", "wide"), ("Died", "wide muted"), ("Cause", "wide"), ("Why", "text")];
-    let table = table(columns, rows, if_empty);
-    let causes: Vec<_> = DeathKind::KNOWN.iter().copied().map(DeathKind::as_str).collect();
-    let tools = html! {
-        @if row.dead > 0 {
-            (filter(address, "Filter by error", choice(address, "cause", "all causes", &causes)))
-        }
-        @if !numbers.is_empty() {
-            div.buttons {
-                @if !row.closed { (PageAction::Redrive(path.clone()).button(visit)) }
-                (PageAction::PurgeDead(path.clone()).button(visit))
-            }
-        }
-    };
-    Ok(card("Dead letters", tools, html! { (table) (pager) }))
 }
 
 fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {

@@ -8,11 +8,11 @@ use pando_protocol::view::{Explanation, HistoryRow, Kind, State, TreeRow};
 use pando_supervision::cluster::Supervisor;
 use pando_supervision::report;
 
-use super::{PageContent, PageVisit, events, is_small, job, log, trees};
+use super::{PageContent, PageVisit, events, is_small, job, log, trees, trends};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
-    ago, card, counted, excerpt, figure, member_link, node_link, number, output, sentence, verdict_badge, word,
+    ago, card, counted, excerpt, figure, member_link, node_link, number, output, sentence, when, word,
 };
 
 /// The newest endings that are shown unless the user asks for all.
@@ -23,9 +23,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let explanation = visit.survey.explain(&path)?;
     let row = &explanation.row;
     let body = html! {
-        div.head { h1 { (breadcrumbs(&path)) } (verdict_badge(row.verdict)) div.buttons { (buttons(row, visit)) } }
+        div.head { h1 { (breadcrumbs(&path)) } (trees::health(row, visit)) div.buttons { (buttons(row, visit)) } }
         (figures(row, visit))
         (story(&explanation, visit))
+        (trends::of_member(&path, &visit.survey))
         @if row.kind == Kind::Supervisor {
             (trees::members(visit.survey.subtree(&path).iter().skip(1).collect(), Some(path.depth() + 1), "It has no children.", visit))
         } @else {
@@ -60,8 +61,11 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
         Some(job) => job::actions(&job, visit),
         None => actions.iter().map(|action| action(path.clone())).collect(),
     };
+    let root = Path::root(&path.tree());
     let mailbox = [Some(path.clone()), path.parent()].into_iter().flatten().find(|at| cluster.mailbox(at).is_some());
     html! {
+        a.button href=(PageAddress::at("timeline", path)) { "Timeline" }
+        @if visit.survey.shows(&root) { a.button href=(PageAddress::at("spec", &root)) { "Spec" } }
         @if let Some(mailbox) = mailbox { a.button href=(PageAddress::at("mailbox", &mailbox)) { "Mailbox" } }
         @if let Some(supervisor) = cluster.supervisor(path) {
             @if is_small(cluster, path) { a.button href=(PageAddress::at("log", path)) { "Logs" } }
@@ -146,7 +150,7 @@ fn ending(row: &HistoryRow) -> Markup {
                 }
             }
             p.muted {
-                (ago(row.last)) " · " (word(row.cause.class))
+                (ago(row.last)) @if row.count > 1 { ", first at " (when(row.first)) } " · " (word(row.cause.class))
                 @if let Some(incarnation) = row.incarnation { " · incarnation " (incarnation) }
                 @if let Some(node) = &row.node { " on " (node) }
                 " · " (sentence(&row.decision))

@@ -11,6 +11,7 @@ use pando_supervision::mail::report;
 use super::{PageContent, PageVisit, keys, scheduled};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
+use crate::web::letter_errors::main_line;
 use crate::web::widgets::{
     PageTone, ago, badge, card, counted, excerpt, member_link, output, sentence, shortened, size, word,
 };
@@ -56,7 +57,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             }
         }
         div.card { dl.facts {
-            dt { "Why" } dd { (sentence(&letter.why)) }
+            dt { "Why" } dd {
+                @let (first, rest) = letter.why.split_once('\n').unwrap_or((&letter.why, ""));
+                (sentence(first)) (output(rest))
+            }
             (mailbox)
             dt { "Sent" } dd { (ago(letter.enqueued)) }
             dt { "Died" } dd { (ago(letter.died)) }
@@ -103,7 +107,41 @@ pub fn content(title: &str, text: &str, base64: Option<&str>, bytes: u64) -> Mar
             @if shown.len() > PAYLOAD_BYTES { ". This is the beginning; the command line shows all of it." }
         }
     };
-    card(title, remark, output(&shortened(shown, PAYLOAD_BYTES)))
+    let indented = Some(shown).filter(|text| base64.is_none() && text.len() <= PAYLOAD_BYTES).and_then(indented_json);
+    let remark = html! { @if indented.is_some() { span.chip { "JSON, indented" } } (remark) };
+    card(title, remark, output(&indented.map_or_else(|| shortened(shown, PAYLOAD_BYTES), Into::into)))
+}
+
+fn headline(error: &str) -> &str {
+    main_line(error).unwrap_or("The attempt has failed")
+}
+
+/// Only the white space changes. A parser would reorder the keys and round large numbers.
+fn indented_json(text: &str) -> Option<String> {
+    /// Deeper levels are not indented further, so that the text grows by a bounded factor.
+    const LEVELS: usize = 12;
+    if !text.trim_start().starts_with(['{', '[']) || serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
+        return None;
+    }
+    let (mut result, mut depth, mut last, mut is_quoted, mut is_escaped) = (String::new(), 0, ' ', false, false);
+    for next in text.chars() {
+        if is_quoted {
+            (is_quoted, is_escaped) = (is_escaped || next != '"', !is_escaped && next == '\\');
+        } else if next.is_whitespace() {
+            continue;
+        } else {
+            let (has_opened, closes) = (matches!(last, '{' | '['), matches!(next, '}' | ']'));
+            depth = depth + usize::from(has_opened) - usize::from(closes);
+            if has_opened != closes || last == ',' {
+                result.extend(["\n", &"  ".repeat(depth.min(LEVELS))]);
+            } else if last == ':' {
+                result.push(' ');
+            }
+            (is_quoted, last) = (next == '"', next);
+        }
+        result.push(next);
+    }
+    Some(result)
 }
 
 fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {
@@ -112,16 +150,32 @@ fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {
     let list = html! {
         ol.timeline { @for attempt in attempts.iter().rev() {
             li.bad[attempt.charged] {
-                p { strong { (sentence(&attempt.why)) } }
+                @let is_block = attempt.why.trim_end().contains('\n');
+                p { strong { (sentence(if is_block { headline(&attempt.why) } else { &attempt.why })) } }
                 p.muted {
                     (ago(attempt.ended)) " · " (word(attempt.how))
                     " after " (human::millis(attempt.ended.saturating_sub(attempt.began)))
                     " · " (member_link(&attempt.worker)) " on " (attempt.node) ", incarnation " (attempt.incarnation)
                     " · life " (attempt.life) " · charged to " (attempt.payer)
                 }
+                @if is_block { (output(&attempt.why)) }
                 (output(&attempt.stderr))
             }
         } }
     };
     html! { @if !attempts.is_empty() { (card("Attempts", remark, list)) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_is_indented_without_a_change_to_its_order_numbers_or_texts() {
+        let text = r#"{"z":12345678901234567890123, "a":[1,{},"x, \"{y}\\"]}"#;
+        let expected =
+            "{\n  \"z\": 12345678901234567890123,\n  \"a\": [\n    1,\n    {},\n    \"x, \\\"{y}\\\\\"\n  ]\n}";
+        assert_eq!(indented_json(text).unwrap(), expected);
+        assert_eq!([indented_json("{\"a\":"), indented_json("17")], [None, None]);
+    }
 }

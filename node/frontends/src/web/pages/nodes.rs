@@ -5,23 +5,42 @@ use pando_protocol::message::Found;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{ClusterRow, NodeRow};
 
-use super::{PageContent, PageVisit, events, trees};
+use super::{PageContent, PageVisit, events, trees, trends};
 use crate::web::action::PageAction;
+use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
-    PageTone, badge, bar, card, counted, figure, member_link, node_link, number, paged, sentence, table, word,
+    PageTone, badge, bar, card, counted, figure, filter, member_link, node_link, number, paged, sentence,
+    sortable_table, word,
 };
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
-    let nodes = visit.survey.nodes();
+    let text = visit.address.text("text").to_lowercase();
+    let has_text = |row: &&NodeRow| {
+        let texts = row.labels.iter().map(ToString::to_string).chain([
+            row.name.to_string(),
+            row.address.clone(),
+            word(row.state),
+        ]);
+        texts.into_iter().any(|own| own.to_lowercase().contains(&text))
+    };
+    let mut nodes: Vec<_> = visit.survey.nodes().iter().filter(has_text).collect();
+    sorting::sort(&visit.address, &mut nodes, |row, column| match column {
+        "state" => SortKey::number(PageTone::of_node(row.state) as u8),
+        "role" => SortKey::text(role(row, visit)),
+        "children" => SortKey::number(row.children),
+        "slots" => SortKey::number(u64::from(row.used) * 1000 / u64::from(row.slots.max(1))),
+        "address" => SortKey::text(&row.address),
+        _ => SortKey::text(&row.name),
+    });
     let (range, pager) = paged(&visit.address, nodes.len());
     let columns = [
-        ("Node", "name"),
-        ("State", ""),
-        ("Role", ""),
-        ("Children", "number wide"),
-        ("Slots", "wide"),
+        ("Node", "name sorts"),
+        ("State", "sorts"),
+        ("Role", "sorts"),
+        ("Children", "number wide sorts"),
+        ("Slots", "wide sorts"),
         ("Labels", "wide"),
-        ("Address", "wide muted"),
+        ("Address", "wide muted sorts"),
         ("Action", "number"),
     ];
     let rows = nodes[range].iter().map(|row| {
@@ -36,7 +55,9 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
             [node_link(Some(&row.name)), state(row), role, children, slots, labels(row), address, button(row, visit)],
         )
     });
-    let body = html! { h1 { "Nodes" } div.card { (table(columns, rows, "No node has joined yet.")) (pager) } };
+    let if_empty = if text.is_empty() { "No node has joined yet." } else { "Nothing matches this filter." };
+    let list = html! { (sortable_table(Some(&visit.address), columns, rows, if_empty)) (pager) };
+    let body = html! { h1 { "Nodes" } (card("Machines", filter(&visit.address, "Filter by name, label or state", html! {}), list)) };
     PageContent::new("Nodes", "Nodes", body)
 }
 
@@ -70,6 +91,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (figure("Slots used", number(row.used), &format!("of {}", number(row.slots))))
             (figure("Times lost", number(row.losses), ""))
         }
+        (trends::of_node(&row.name, &visit.survey))
         (card("Details", html! {}, details))
         (trees::members(children.collect(), None, "Nothing runs on this node.", visit))
         (events::recent(None, Some(&row.name), visit))

@@ -5,23 +5,21 @@ use pando_protocol::view::{NodeState, TreeRow};
 
 use super::{PageContent, PageVisit, events, trees};
 use crate::web::problems::{ClusterProblem, ProblemList};
-use crate::web::widgets::{
-    PageTone, badge, card, counted, figure, member_link, number, output, sentence, table, verdict_badge,
-};
+use crate::web::widgets::{PageTone, badge, card, counted, figure, member_link, number, output, sentence, table, when};
 
 const TREES_SHOWN: usize = 10;
 const STDERR_LINES: usize = 4;
 
 pub fn page(visit: &PageVisit) -> PageContent {
     let survey = &visit.survey;
-    let ProblemList { count, first } = survey.problems();
+    let ProblemList { count, first, .. } = survey.problems();
     let (urgent, intended) = first.split_at(first.partition_point(|problem| problem.tone < PageTone::Quiet));
-    let mut roots: Vec<&TreeRow> = survey.rows().iter().filter(|row| row.path.depth() == 1).collect();
-    roots.sort_by_key(|row| PageTone::of_verdict(row.verdict));
+    let mut roots: Vec<&TreeRow> = survey.rows().iter().filter(|row| row.path.depth() == survey.top()).collect();
+    roots.sort_by_key(|row| trees::tone(row, visit));
     let tree_rows = roots
         .iter()
         .take(TREES_SHOWN)
-        .map(|row| (row.path.to_string(), [member_link(&row.path), verdict_badge(row.verdict), trees::readiness(row)]));
+        .map(|row| (row.path.to_string(), [member_link(&row.path), trees::health(row, visit), trees::readiness(row)]));
     let tree_table = table([("Tree", "name"), ("Health", ""), ("Ready", "")], tree_rows, trees::NO_TREES);
     let body = html! {
         div class={ "hero " (urgent.first().map_or(PageTone::Good, |worst| worst.tone).class()) } {
@@ -55,7 +53,7 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
     html! {
         div.figures {
             (figure("Children ready", number(ready), &format!("of {}", number(configured))))
-            (figure("Nodes up", number(up), &format!("of {}", nodes.len())))
+            @if visit.survey.within.is_none() { (figure("Nodes up", number(up), &format!("of {}", nodes.len()))) }
             (figure("Messages waiting", number(mailboxes.iter().map(|row| row.waiting).sum::<u64>()), ""))
             (figure("Dead letters", number(mailboxes.iter().map(|row| row.dead).sum::<u64>()), ""))
         }
@@ -63,7 +61,7 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
 }
 
 fn entry(problem: &ClusterProblem, visit: &PageVisit) -> Markup {
-    let ClusterProblem { tone, label, title, address, facts, stderr, action } = problem;
+    let ClusterProblem { tone, label, title, address, facts, since, stderr, action } = problem;
     let lines: Vec<&str> = stderr.lines().collect();
     html! {
         article class={ "problem " (tone.class()) } data-key={ (address) " " (label) } {
@@ -75,8 +73,11 @@ fn entry(problem: &ClusterProblem, visit: &PageVisit) -> Markup {
                     a.button href=(address) aria-label={ "Details: " (title) } { "Details" }
                 }
             }
-            @if !facts.is_empty() {
-                dl.facts { @for (heading, text) in facts { dt { (heading) } dd { (sentence(text)) } } }
+            @if !facts.is_empty() || since.is_some() {
+                dl.facts {
+                    @for (heading, text) in facts { dt { (heading) } dd { (sentence(text)) } }
+                    @if let Some(since) = since { dt { "Since" } dd { (when(*since)) } }
+                }
             }
             (output(&lines[lines.len().saturating_sub(STDERR_LINES)..].join("\n")))
         }

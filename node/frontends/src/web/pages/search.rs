@@ -39,7 +39,7 @@ pub fn page(visit: &PageVisit) -> PageContent {
 }
 
 fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
-    survey.cluster.mail.iter().filter_map(move |(path, mailbox)| {
+    survey.cluster.mail.iter().filter(|(path, _)| survey.shows(path)).filter_map(move |(path, mailbox)| {
         let number = mailbox.find(id)?;
         let (link, state) = if mailbox.dead.contains_key(&number) {
             (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
@@ -67,7 +67,8 @@ fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
             }
         }
     }
-    let endings = survey.cluster.members.values().flat_map(|member| &member.history);
+    let endings =
+        survey.cluster.members.iter().filter(|(path, _)| survey.shows(path)).flat_map(|(_, member)| &member.history);
     if let Some(cause) = endings.filter_map(|entry| entry.cause.innermost()).find(|cause| cause.incarnation == wanted) {
         hits.push([
             member_link(&cause.path),
@@ -84,7 +85,7 @@ fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
 /// The history merges equal endings and keeps only the last incarnation of them. The events may still name the others.
 fn mentioned(number: u64, survey: &StateSurvey) -> Option<SearchHit> {
     let name = format!("incarnation {number}");
-    survey.cluster.events.values().rev().find_map(|event| {
+    survey.events().rev().find_map(|event| {
         event.sentence().split_once(&name).filter(|(_, rest)| !rest.starts_with(|next: char| next.is_ascii_digit()))?;
         Some([
             member_link(event.path.as_ref()?),
@@ -100,7 +101,7 @@ fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
     let nodes = nodes.map(|row| {
         [node_link(Some(&row.name)), html! { "node" }, badge(PageTone::of_node(row.state), &word(row.state))]
     });
-    let mailboxes = survey.cluster.mail.keys().filter(move |path| path.as_str().contains(text));
+    let mailboxes = survey.cluster.mail.keys().filter(move |path| survey.shows(path) && path.as_str().contains(text));
     let mailboxes = mailboxes
         .map(|path| [html! { a href=(PageAddress::at("mailbox", path)) { (path) } }, html! { "mailbox" }, html! {}]);
     let members = survey.rows().iter().filter(move |row| row.path.as_str().contains(text)).map(|row| {

@@ -9,9 +9,10 @@ use pando_protocol::view::{Kind, State, TreeRow};
 use super::{PageContent, PageVisit};
 use crate::web::address::PageAddress;
 use crate::web::problems::has_problem;
+use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
-    PAGE_ROWS, PageTone, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since, table,
-    verdict_badge, word,
+    PAGE_ROWS, PageTone, badge, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since,
+    sortable_table, verdict_badge, word,
 };
 
 pub const NO_TREES: &str = "There are no trees yet. Start one with `pando apply FILE`.";
@@ -19,7 +20,7 @@ pub const NO_TREES: &str = "There are no trees yet. Start one with `pando apply 
 const FOLDED_ABOVE: usize = 12;
 
 pub fn page(visit: &PageVisit) -> PageContent {
-    let body = html! { h1 { "Trees" } (members(visit.survey.rows().iter().collect(), Some(1), NO_TREES, visit)) };
+    let body = html! { h1 { "Trees" } (members(visit.survey.rows().iter().collect(), Some(visit.survey.top()), NO_TREES, visit)) };
     PageContent::new("Trees", "Trees", body)
 }
 
@@ -28,8 +29,22 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     let address = &visit.address;
     let (text, only_problems) = (address.text("text").to_lowercase(), address.text("show") == "problems");
     let is_filtered = !text.is_empty() || only_problems;
-    rows.retain(|row| row.path.as_str().contains(&text) && (!only_problems || has_problem(&visit.survey.cluster, row)));
-    let top = top.filter(|_| !is_filtered);
+    rows.retain(|row| {
+        row.path.as_str().contains(&text)
+            && (!only_problems || has_problem(&visit.survey.cluster, row) || worse_below(row, visit).is_some())
+    });
+    let usage = |row| live(row, visit).and_then(|live| live.usage);
+    sorting::sort(address, &mut rows, |row, column| match column {
+        "health" => SortKey::number(tone(row, visit) as u8),
+        "state" => SortKey::text(word(row.state)),
+        "node" => SortKey::text(row.node.as_ref().map_or("", |node| node.as_str())),
+        "up" => SortKey::Number(row.uptime_ms),
+        "restarts" => SortKey::number(row.restarts),
+        "memory" => SortKey::Number(usage(row).map(|usage| usage.memory_bytes)),
+        "cpu" => SortKey::Number(usage(row).map(|usage| usage.cpu_percent.into())),
+        _ => SortKey::text(&row.path),
+    });
+    let top = top.filter(|_| !is_filtered && address.text("sort").is_empty());
     let folds = top.is_some() && rows.len() > PAGE_ROWS;
     let folded_children = |row: &TreeRow| {
         let supervisor =
@@ -46,18 +61,23 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     });
     let (range, pager) = paged(address, rows.len());
     let columns = [
-        ("Name", "name"),
-        ("Health", ""),
-        ("State", "state"),
-        ("Node", "wide"),
-        ("Up", "number wide"),
-        ("Restarts", "number wide"),
-        ("Memory", "number wide"),
-        ("CPU", "number wide"),
+        ("Name", "name sorts"),
+        ("Health", "sorts"),
+        ("State", "state sorts"),
+        ("Node", "wide sorts"),
+        ("Up", "number wide sorts"),
+        ("Restarts", "number wide sorts"),
+        ("Memory", "number wide sorts"),
+        ("CPU", "number wide sorts"),
         ("Log", "number wide"),
     ];
     let cells = rows[range].iter().map(|row| (row.path.to_string(), cells(row, top, folded_children(row), visit)));
-    let table = table(columns, cells, if is_filtered { "Nothing matches this filter." } else { if_empty });
+    let table = sortable_table(
+        Some(address),
+        columns,
+        cells,
+        if is_filtered { "Nothing matches this filter." } else { if_empty },
+    );
     let tools = filter(address, "Filter by path", choice(address, "show", "all", &["problems"]));
     card("Children", tools, html! { (table) (pager) })
 }
@@ -90,7 +110,7 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
     };
     [
         name,
-        verdict_badge(row.verdict),
+        health(row, visit),
         state,
         node_link(row.node.as_ref()),
         uptime(row, visit),
@@ -101,6 +121,20 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
             @if !is_supervisor { a href=(PageAddress::at("log", path)) aria-label={ "Log of " (path) } { "Log" } }
         },
     ]
+}
+
+/// The verdict on a member, or the worst problem below it if that is worse.
+pub fn health(row: &TreeRow, visit: &PageVisit) -> Markup {
+    worse_below(row, visit).map_or_else(|| verdict_badge(row.verdict), |(tone, label)| badge(*tone, label))
+}
+
+pub fn tone(row: &TreeRow, visit: &PageVisit) -> PageTone {
+    worse_below(row, visit).map_or(PageTone::of_verdict(row.verdict), |(tone, _)| *tone)
+}
+
+fn worse_below<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a (PageTone, String)> {
+    let worst = visit.survey.problems().worst.get(&row.path);
+    worst.filter(|(tone, _)| row.kind == Kind::Supervisor && *tone < PageTone::of_verdict(row.verdict))
 }
 
 pub fn readiness(row: &TreeRow) -> Markup {

@@ -1,0 +1,234 @@
+//! `pando setup`: writes the file from which each machine sets its node up.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use clap::Args;
+use pando_protocol::client::certs::{Authority, Issued};
+use pando_protocol::client::identity::{CA_FILE, Role};
+use pando_protocol::client::node_file::setting;
+use pando_protocol::ids::NodeName;
+use pando_protocol::input;
+use pando_protocol::replace::FileReplacement;
+
+use super::certs::{ADMIN, Validity, admin_name, failure, remember, report};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, shell_word};
+use crate::values;
+
+const PORT: u16 = 7400;
+/// The file in the CA's folder with the settings that all nodes share.
+const SHARED_FILE: &str = "cluster.env";
+const VOTERS: &str = "PANDO_NODE_VOTERS";
+const NETWORK: &str = "PANDO_NODE_NETWORK";
+
+/// Prepares machines for a cluster: writes one file for each, which `pando-node setup` reads there
+///
+/// The first call also makes the CA, your own certificate and a context. Its first three nodes become voters. Later
+/// calls with the same CA add agents, or write the file of a voter again.
+///
+/// Example: pando setup --cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+#[derive(Debug, Args)]
+pub struct SetupCommand {
+    /// The name and address of each node; the default port is 7400
+    #[arg(value_name = "NAME=HOST[:PORT]", required = true, value_delimiter = ',', value_parser = machine)]
+    nodes: Vec<Machine>,
+    /// Folder of the CA. The files are written beside it
+    #[arg(long, value_name = "DIR", default_value = "ca", value_parser = values::folder())]
+    ca: PathBuf,
+    /// Name of the cluster. Default: the name in an existing CA, or else pando
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// For a new cluster: how many of the first nodes are voters. Default: 3, or 1 for fewer nodes
+    #[arg(long, value_name = "N", value_parser = ["1", "3", "5", "7"], conflicts_with = "join")]
+    voters: Option<String>,
+    /// For an existing cluster: its voters, if they have changed or if `pando setup` has not made the CA
+    #[arg(long, value_name = "NAME=HOST[:PORT],..", value_delimiter = ',', value_parser = machine)]
+    join: Vec<Machine>,
+    /// Use wan if the machines are at different sites. Default: lan, or what the first call has said
+    #[arg(long, value_parser = ["lan", "wan"], ignore_case = true)]
+    network: Option<String>,
+    #[command(flatten)]
+    validity: Validity,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Machine {
+    name: NodeName,
+    address: String,
+}
+
+/// What all nodes of a cluster share.
+struct SharedSettings {
+    voters: Vec<Machine>,
+    network: String,
+}
+
+impl SetupCommand {
+    /// Writes the files, and says how to use them.
+    ///
+    /// # Errors
+    /// The nodes do not fit together or to the cluster, or a file cannot be written.
+    pub fn run(self, target: &Target) -> Result<(), Failure> {
+        let had_authority = self.ca.join(CA_FILE).exists();
+        let shared = self.shared_settings(had_authority).map_err(|why| Failure::usage(anyhow!(why)))?;
+        let authority = match &self.cluster {
+            None if had_authority => Authority::open(&self.ca),
+            named => Authority::create_or_load(&self.ca, named.as_deref().unwrap_or("pando")),
+        };
+        let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
+        let lines: String = shared.settings().iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+        write(&self.ca.join(SHARED_FILE), &lines)?;
+        let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
+        report(&format!("CA of cluster {}", authority.cluster()), &self.ca, done)?;
+        let beside = self.ca.parent().unwrap_or(Path::new(""));
+        if !had_authority {
+            let admin = beside.join(ADMIN);
+            report(ADMIN, &admin, authority.issue(&admin_name()?, Role::Admin, &admin).map_err(failure)?)?;
+            let endpoints = shared.voters.iter().map(|voter| voter.address.clone()).collect();
+            remember(&Target { endpoints, ..target.clone() }, authority.cluster(), &admin)?;
+        }
+        let mut steps = String::new();
+        for node in &self.nodes {
+            let own = [("PANDO_NODE_NAME", node.name.as_str()), ("PANDO_NODE_ADVERTISE", &node.address)];
+            let mut settings: Vec<_> = own.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            let (host, port) = node.address.rsplit_once(':').unwrap_or_default();
+            settings.extend((port != PORT.to_string()).then(|| ("PANDO_NODE_LISTEN".into(), format!(":{port}"))));
+            settings.extend(shared.settings());
+            let file = beside.join(format!("{}.node", node.name));
+            write(&file, &authority.node_file(&node.name, settings).map_err(failure)?.to_string())?;
+            let role = if shared.voters.contains(node) { "voter" } else { "agent" };
+            report(&format!("{role} {}", node.name), &file, Issued::Made)?;
+            steps += &steps_for(&node.name, host, &file);
+        }
+        output::emit(&format!("\nWith the packages in this folder, these commands start the nodes:\n\n{steps}"))
+    }
+
+    fn shared_settings(&self, had_authority: bool) -> Result<SharedSettings, String> {
+        let known = read_shared(&self.ca.join(SHARED_FILE))?.filter(|_| had_authority);
+        let network = self.network.as_ref().map(|network| network.to_lowercase());
+        let network = match (network, known.as_ref().map(|known| &known.network)) {
+            (Some(asked), Some(known)) if asked != *known && self.join.is_empty() => {
+                return Err(format!("the nodes of this cluster use --network {known}, and all must use the same"));
+            }
+            (asked, known) => asked.or(known.cloned()).unwrap_or_else(|| "lan".into()),
+        };
+        let count = self.voters.as_ref().and_then(|count| count.parse().ok());
+        let voters = match known {
+            _ if !self.join.is_empty() && had_authority => self.join.clone(),
+            _ if !self.join.is_empty() => {
+                return Err(format!(
+                    "there is no CA in {}: name the folder of the cluster's CA with --ca",
+                    self.ca.display()
+                ));
+            }
+            Some(known) if count.is_none_or(|count| count == known.voters.len()) => known.voters,
+            Some(_) => {
+                return Err(
+                    "this CA already has its voters: add an agent, and promote it as docs/voters.md shows".into()
+                );
+            }
+            None if had_authority => {
+                let ca = self.ca.display();
+                return Err(format!("the voters of the CA in {ca} are not known: name them with --join NAME=HOST,.."));
+            }
+            None => {
+                let count = count.unwrap_or(if self.nodes.len() < 3 { 1 } else { 3 });
+                self.nodes
+                    .get(..count)
+                    .ok_or(format!("--voters {count} needs at least {count} nodes: name more"))?
+                    .to_vec()
+            }
+        };
+        ensure_distinct(&self.nodes, &voters)?;
+        Ok(SharedSettings { voters, network })
+    }
+}
+
+impl SharedSettings {
+    fn settings(&self) -> [(String, String); 2] {
+        let voters: Vec<_> = self.voters.iter().map(|voter| format!("{}={}", voter.name, voter.address)).collect();
+        [(VOTERS.into(), voters.join(",")), (NETWORK.into(), self.network.clone())]
+    }
+}
+
+fn read_shared(file: &Path) -> Result<Option<SharedSettings>, String> {
+    let text = match std::fs::read_to_string(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| format!("{} cannot be read: {error}", file.display()))?,
+    };
+    let settings: Vec<_> = text.trim_start_matches('\u{feff}').lines().filter_map(setting).collect();
+    let value = |wanted| settings.iter().find(|(name, _)| name == wanted).map_or("", |(_, value)| value);
+    let voters = value(VOTERS).split(',').map(machine).collect::<Result<_, _>>();
+    let voters = voters.map_err(|why| format!("{} is damaged: {why}; delete it, and use --join", file.display()))?;
+    Ok(Some(SharedSettings {
+        voters,
+        network: if value(NETWORK).eq_ignore_ascii_case("wan") { "wan" } else { "lan" }.into(),
+    }))
+}
+
+/// A node may be one of the voters, but no other two may share a name or an address.
+fn ensure_distinct(nodes: &[Machine], voters: &[Machine]) -> Result<(), String> {
+    let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    for Machine { name, address } in nodes.iter().chain(voters.iter().filter(|voter| !nodes.contains(voter))) {
+        if !names.insert(name) {
+            return Err(format!(
+                "two nodes have the name {name}: choose another one; if a voter has moved, use --join"
+            ));
+        }
+        if !addresses.insert(address) {
+            return Err(format!("two nodes have the address {address}: give each its own"));
+        }
+    }
+    Ok(())
+}
+
+fn steps_for(name: &NodeName, host: &str, file: &Path) -> String {
+    let (file, target) = (shell_word(&file.to_string_lossy()), shell_word(&format!("{host}:")));
+    format!(
+        "  scp {file} pando*.deb {target}\n  \
+         ssh -t {} 'sudo apt-get install -y ./pando*.deb && sudo pando-node setup {name}.node'\n",
+        host.trim_matches(['[', ']'])
+    )
+}
+
+fn write(file: &Path, text: &str) -> Result<(), Failure> {
+    let written = FileReplacement::of(file).keeping_access(0o600).write(text.as_bytes());
+    written.map_err(|error| Failure::failed(error).context(format!("{} cannot be written", file.display())))
+}
+
+fn machine(text: &str) -> Result<Machine, String> {
+    let (name, host) = text.split_once('=').ok_or_else(|| format!("{text:?} has no name: write n1=10.0.0.1"))?;
+    let name: NodeName = name.trim().parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())?;
+    if name.as_str().contains('_') || name.as_str().ends_with('-') {
+        return Err(format!("{name} cannot be used in a certificate: use a-z, 0-9 and -, and do not end with -"));
+    }
+    let address = match host.trim().trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
+        Err(_) if host.contains(':') => host.into(),
+        Err(_) => format!("{}:{PORT}", host.trim()),
+    };
+    Ok(Machine { name, address: input::address(&address)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_gets_the_usual_port_unless_it_has_one() {
+        let address = |text| machine(text).map(|machine| machine.address);
+        assert_eq!(address(" n1 = 10.0.0.1").unwrap(), "10.0.0.1:7400");
+        assert_eq!(address("n1=a.example.com:7500").unwrap(), "a.example.com:7500");
+        assert_eq!(
+            [address("n1=fd00::1").unwrap(), address("n1=[fd00::1]:9").unwrap()],
+            ["[fd00::1]:7400", "[fd00::1]:9"]
+        );
+        for wrong in ["10.0.0.1", "n1=", "n1=a'b", "n1=0.0.0.0", "n1=-oProxyCommand", "n_1=10.0.0.1"] {
+            assert!(address(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Refuses revoked certificates, and renews the certificates of running nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::timestamp;
+use pando_protocol::token::Revocation;
+use tokio::time::Instant;
+
+use super::{Api, Caller};
+use crate::control::Control;
+use crate::peer::{PeerAnswer, PeerCall};
+
+/// A node without the state asks a voter for the revocations if its copy is older than this.
+const COPY_KEPT_FOR: Duration = Duration::from_secs(2);
+/// A node has this long to store a certificate and to begin using it.
+const RENEWAL_LIMIT: Duration = Duration::from_secs(9);
+
+/// The revocations that a node without the state has heard of, and when it last heard.
+#[derive(Debug, Default)]
+pub struct KnownRevocations(Mutex<(Option<Instant>, BTreeMap<NodeName, u64>)>);
+
+impl KnownRevocations {
+    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, BTreeMap<NodeName, u64>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Api {
+    /// Checks the certificate of a caller against the revocations that this node knows.
+    ///
+    /// # Errors
+    /// It was revoked.
+    pub async fn ensure_not_revoked(&self, caller: &Caller) -> Result<(), Rejection> {
+        _ = self.refresh_revocations(caller).await;
+        self.check_revocations(caller)
+    }
+
+    /// Works like [`Self::ensure_not_revoked`], but a node that passes the call on must have heard from a voter just
+    /// now. It can answer for its own logs and tasks during an outage.
+    pub(super) async fn ensure_may_call(&self, caller: &Caller, call: &Call) -> Result<(), Rejection> {
+        match self.refresh_revocations(caller).await {
+            Err(refusal) if !matches!(call, Call::Logs { .. } | Call::Task(_)) => Err(refusal),
+            _ => self.check_revocations(caller),
+        }
+    }
+
+    fn check_revocations(&self, caller: &Caller) -> Result<(), Rejection> {
+        let Some(made) = caller.certified else { return Ok(()) };
+        let in_state = |control: &Control| control.published.borrow().cluster.head.revoked.get(&caller.name).copied();
+        let until = self.control.as_ref().and_then(in_state).max(self.revocations.lock().1.get(&caller.name).copied());
+        let Some(until) = until.filter(|until| made <= *until) else { return Ok(()) };
+        tracing::info!(%caller, "refused: the certificate was revoked");
+        Err(Rejection::Forbidden {
+            needed: format!("{} that was made after {}", caller.role, timestamp::to_second(until)),
+            yours: format!("{} and was revoked at that time", caller.role),
+        })
+    }
+
+    async fn refresh_revocations(&self, caller: &Caller) -> Result<(), Rejection> {
+        let is_fresh = || self.revocations.lock().0.is_some_and(|at| at.elapsed() < COPY_KEPT_FOR);
+        if caller.certified.is_none() || self.holds_state() || is_fresh() {
+            return Ok(());
+        }
+        let heard = match self.own_reply(Call::Read { query: Query::Revocations, freshness: Freshness::Stale }).await {
+            Ok(Reply::Found { found: Found::Revocations(all), .. }) => all,
+            Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => return Err(refusal),
+            // A voter that does not know the query is too old for revocations.
+            _ => Vec::new(),
+        };
+        let mut known = self.revocations.lock();
+        // The answer may come from a voter that is behind, so it takes nothing back.
+        for Revocation { name, until, .. } in heard {
+            let latest = known.1.entry(name).or_default();
+            *latest = until.max(*latest);
+        }
+        known.0 = Some(Instant::now());
+        Ok(())
+    }
+
+    pub(super) async fn certificate(&self, node: NodeName, new: Option<String>) -> Answer {
+        if node == self.own {
+            return self.own_certificate(new).await;
+        }
+        let address = self.address_of(&node).await?;
+        let why = match self.peers.ask(&node, &address, &PeerCall::Certificate(new), RENEWAL_LIMIT).await {
+            Ok(PeerAnswer::Led(answer)) => return answer,
+            Ok(_) => return Err(super::mismatch()),
+            Err(error) => format!("does not answer at {address}: {error}; check that it is running and up to date"),
+        };
+        Err(Rejection::WrongNodeState { node, why })
+    }
+
+    pub(super) async fn own_certificate(&self, new: Option<String>) -> Answer {
+        let credentials = self.peers.credentials();
+        if let Some(new) = new {
+            credentials.install(new).await.map_err(|why| Rejection::WrongNodeState { node: self.own.clone(), why })?;
+        }
+        Ok(Reply::Certificate(credentials.now().certificate().to_vec()))
+    }
+}

@@ -1,0 +1,70 @@
+//! Decides whether the messages that wait in a mailbox are a problem.
+
+use std::time::Duration;
+
+use pando_protocol::human;
+use pando_protocol::mail::MailboxRow;
+use pando_supervision::Cluster;
+use pando_supervision::mail::State;
+
+use super::widgets::{counted, number};
+
+/// A shorter wait is never a problem, because the rates cover one minute.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// It is a problem if a message has waited this long, or if the mailbox needs longer to become empty.
+const TOO_LONG: Duration = Duration::from_secs(300);
+/// The search for the oldest message passes over at most so many that are held or delayed.
+const PASSED_OVER: usize = 10_000;
+
+/// Messages that wait too long.
+pub struct Backlog {
+    /// When the oldest of them was sent, in milliseconds since the Unix epoch.
+    pub since: u64,
+    pub size: String,
+    pub outlook: String,
+}
+
+/// Messages do not count while they wait for a retry or for an earlier message of their key.
+pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
+    if row.paused || row.closed || row.oldest_ms? < PATIENCE.as_millis() as u64 {
+        return None;
+    }
+    let mut messages = cluster.mailbox(&row.path)?.messages.values().take(PASSED_OVER);
+    let oldest =
+        messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
+    let (age, due) = (cluster.head.now.saturating_sub(oldest.content.at), row.waiting.saturating_sub(row.delayed));
+    let outlook = outlook(age, due, row.enqueued_per_minute, row.done_per_minute)?;
+    let size = format!("{}, the oldest for {}.", counted(due, "message waits", "messages wait"), human::duration(age));
+    Some(Backlog { since: human::now().saturating_sub(age.as_millis() as u64), size, outlook })
+}
+
+/// What happens if the rates of the last minute stay. It is `None` if that is no problem.
+fn outlook(age: Duration, due: u64, sent: u64, done: u64) -> Option<String> {
+    let needs = (due * 60).checked_div(done.saturating_sub(sent)).map(Duration::from_secs);
+    if age < PATIENCE || (age < TOO_LONG && needs.is_some_and(|needs| needs <= TOO_LONG)) {
+        return None;
+    }
+    let rates = format!("In the last minute, {} came in and {} done.", number(sent), counted(done, "was", "were"));
+    let without_new = (due * 60).checked_div(done).map(|seconds| human::duration(Duration::from_secs(seconds)));
+    let trend = if sent > done { "grows" } else { "does not shrink" };
+    Some(match (needs, without_new) {
+        (Some(needs), _) => format!("{rates} At that pace it is gone in {}.", human::duration(needs)),
+        (None, Some(time)) => format!("{rates} It {trend}, and would need {time} even without new messages."),
+        (None, None) => format!("{rates} It {trend}, because no worker finishes a message."),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_is_a_problem_if_it_is_old_or_does_not_clear_soon() {
+        let outlook = |age, due, sent, done| outlook(Duration::from_secs(age), due, sent, done).unwrap_or_default();
+        assert!(outlook(90, 389, 0, 3).contains("gone in 2 h"));
+        assert!(outlook(90, 100, 30, 20).contains("grows, and would need 5 m"));
+        assert!(outlook(90, 1, 0, 0).contains("does not shrink, because no worker"));
+        assert!(outlook(300, 10, 0, 600).contains("gone in 1 s"), "it is old");
+        assert_eq!([outlook(59, 9_000, 900, 1), outlook(90, 100, 0, 50)], ["", ""]);
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds the error of a dead letter in the words of its worker, and the group of letters with the same error.
+
+use pando_protocol::mail::{AttemptEnd, DeathKind};
+use pando_supervision::mail::DeadLetter;
+
+/// A group is decided by so many bytes of an error.
+const COMPARED: usize = 200;
+
+/// One line that says why the last attempt failed.
+pub fn error_of(letter: &DeadLetter) -> &str {
+    let last = letter.trouble.attempts.iter().rev().find(|attempt| attempt.how != AttemptEnd::Returned);
+    let last = last.filter(|_| matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected));
+    let found = last.and_then(|attempt| match attempt.how {
+        AttemptEnd::Crashed => main_line(&attempt.stderr).or_else(|| main_line(&attempt.why)),
+        _ => main_line(&attempt.why),
+    });
+    found.unwrap_or(&letter.why)
+}
+
+/// Python, Java, Node.js and Rust indent the frames of a trace. The last other line is the error, or a known remark.
+pub fn main_line(text: &str) -> Option<&str> {
+    let is_remark =
+        |line: &str| ["note: ", "Node.js v", "stack backtrace:"].iter().any(|start| line.starts_with(start));
+    text.lines().rev().find(|line| line.starts_with(|first: char| !first.is_whitespace()) && !is_remark(line))
+}
+
+/// Errors that differ only in their numbers form one group. All voters give it the same number.
+pub fn group_of(error: &str) -> u32 {
+    let bytes = &error.as_bytes()[..error.len().min(COMPARED)];
+    bytes.split(u8::is_ascii_digit).fold(0, crc32c::crc32c_append)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_is_found_in_the_traces_of_common_languages() {
+        let traces = [
+            "Traceback (most recent call last):\n  File \"a.py\", line 1\n    x()\nBOOM\n\n",
+            "thread 'main' panicked at a.rs:1:1:\nBOOM\nnote: run with `RUST_BACKTRACE=1`",
+            "BOOM\n    at f (a.js:1:1)\n\nNode.js v20.1.0",
+            "BOOM\r\n\tat A.main(A.java:1)",
+        ];
+        assert_eq!(traces.map(main_line), [Some("BOOM"); 4]);
+    }
+
+    #[test]
+    fn numbers_do_not_split_a_group() {
+        assert_eq!(group_of("order 7 has no address"), group_of("order 1234 has no address"));
+        assert_ne!(group_of("order 7 has no address"), group_of("order 7 has no price"));
+    }
+}

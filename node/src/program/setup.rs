@@ -1,0 +1,163 @@
+//! `pando-node setup`: installs the identity and the settings from a file of `pando setup`, and starts the service.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Parser;
+use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityFiles, KEY_FILE, PeerName};
+use pando_protocol::client::node_file::{MAX_NODE_FILE, NodeFile, setting};
+use pando_protocol::replace::FileReplacement;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+const SERVICE: &str = "pando-node";
+/// The user of the service, as the packages create it.
+const USER: &str = "pando";
+
+/// Sets this machine up from a file that `pando setup` has written, starts the service, and deletes the file.
+#[derive(Debug, Parser)]
+#[command(name = "pando-node setup", bin_name = "pando-node setup", max_term_width = 110)]
+pub struct SetupArguments {
+    /// The file for this node, such as n1.node
+    file: PathBuf,
+    /// Folder that gets node.env and the folder identity
+    #[arg(long, value_name = "DIR", default_value = "/etc/pando")]
+    into: PathBuf,
+    /// Only write the files, for a machine without systemd
+    #[arg(long)]
+    no_start: bool,
+}
+
+impl SetupArguments {
+    /// Checks everything before it writes anything. It may be repeated.
+    pub fn run(&self) -> Result<()> {
+        let unusable = || format!("cannot use {}", self.file.display());
+        let node = read(&self.file).with_context(unusable)?;
+        let files = IdentityFiles::new(&self.file, &node.authority, &node.certificate, &node.key);
+        let identity = Identity::from_files(&files).with_context(unusable)?;
+        let (folder, settings_file) = (self.into.join("identity"), self.into.join("node.env"));
+        ensure_no_other_node(&folder, &node, identity.own())?;
+        let before = read_if_there(&settings_file)?;
+        let settings = merged(before.as_deref().unwrap_or_default(), &node.settings);
+        check(&node, &settings).with_context(unusable)?;
+        let store = || -> io::Result<()> {
+            fs::create_dir_all(&self.into)?;
+            write_identity(&folder, &node)?;
+            FileReplacement::of(&settings_file).keeping_access(0o644).write(settings.as_bytes())
+        };
+        store().with_context(|| format!("cannot write into {}; run this command with sudo", self.into.display()))?;
+        let (name, cluster) = (identity.name(), identity.cluster());
+        let outcome = match self.no_start {
+            true => format!("is set up in {}", self.into.display()),
+            false => start(before.as_ref() != Some(&settings)).map(|()| "is running".into())?,
+        };
+        writeln!(io::stdout(), "node {name} of cluster {cluster} {outcome}")?;
+        match fs::remove_file(&self.file) {
+            Ok(()) => writeln!(io::stdout(), "{} is deleted, because it holds the node's key", self.file.display())?,
+            Err(error) => {
+                writeln!(io::stderr(), "delete {}, which holds the node's key: {error}", self.file.display())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read(file: &Path) -> Result<NodeFile> {
+    ensure!(fs::metadata(file)?.is_file(), "it is not a regular file: name the file that `pando setup` has written");
+    let mut bytes = Vec::new();
+    File::open(file)?.take(MAX_NODE_FILE + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= MAX_NODE_FILE, "it is too large for a file of `pando setup`");
+    let text = String::from_utf8(bytes).map_err(|_| anyhow!("it is not text in UTF-8: copy it again"))?;
+    NodeFile::parse(&text).map_err(anyhow::Error::msg)
+}
+
+fn read_if_there(file: &Path) -> Result<Option<String>> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("cannot read {}; run this command with sudo", file.display())),
+    }
+}
+
+/// A new certificate for the same node is welcome, even if the old one has expired.
+fn ensure_no_other_node(folder: &Path, node: &NodeFile, own: &PeerName) -> Result<()> {
+    let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok();
+    let stored = |name| read_if_there(&folder.join(name)).map(|pem| parse(&pem?));
+    let other = stored(CERTIFICATE_FILE)?.and_then(|certificate| PeerName::from_certificates(&[certificate]).ok());
+    let is = match other.filter(|other| other != own) {
+        Some(other) => other.to_string(),
+        None if stored(CA_FILE)?.is_some_and(|stored| Some(stored) != parse(&node.authority)) => {
+            "a node of a cluster with another CA".into()
+        }
+        None => return Ok(()),
+    };
+    bail!(
+        "this machine is already {is}, so nothing was changed. Check that the file is meant for it. To replace that \
+         node, stop it, empty {} and move its data folder away",
+        folder.display()
+    )
+}
+
+/// The old settings file with the new settings. Its other lines stay.
+fn merged(old: &str, new: &[(String, String)]) -> String {
+    let line = |(name, value): &(String, String)| format!("{name}={value}\n");
+    let mut missing: Vec<_> = new.iter().collect();
+    let mut text = String::new();
+    for old_line in old.lines() {
+        let name = setting(old_line).map(|(name, _)| name);
+        match new.iter().find(|(other, _)| Some(other) == name.as_ref()) {
+            Some(replacement) => text += &line(replacement),
+            None => text.extend([old_line, "\n"]),
+        }
+        missing.retain(|(other, _)| Some(other) != name.as_ref());
+    }
+    text.extend(missing.into_iter().map(line));
+    text
+}
+
+/// Lets this program check the settings as the service will see them.
+fn check(node: &NodeFile, settings: &str) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    write_identity(&folder.path().join("identity"), node)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("check").env_clear().envs(settings.lines().filter_map(setting));
+    let checked =
+        command.arg("--data").arg(folder.path()).arg("--identity").arg(folder.path().join("identity")).output()?;
+    let complaint = String::from_utf8_lossy(&checked.stderr);
+    let complaint = complaint.lines().next().unwrap_or_default().trim_start_matches("pando-node: ");
+    ensure!(
+        checked.status.success() && !complaint.contains("is ignored"),
+        "{}",
+        complaint.trim_start_matches("warning: ")
+    );
+    Ok(())
+}
+
+/// The files get the owner of their folder.
+fn write_identity(folder: &Path, node: &NodeFile) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let owner = fs::metadata(folder)?;
+    for (name, pem) in [(CA_FILE, &node.authority), (KEY_FILE, &node.key), (CERTIFICATE_FILE, &node.certificate)] {
+        FileReplacement::of(&folder.join(name)).keeping_access(0o600).write(pem.as_bytes())?;
+        chown(folder.join(name), Some(owner.uid()), Some(owner.gid()))?;
+    }
+    Ok(())
+}
+
+/// A running node loads a new certificate by itself, so it restarts only for new settings.
+fn start(has_new_settings: bool) -> Result<()> {
+    for verb in ["enable", if has_new_settings { "restart" } else { "start" }] {
+        let status = Command::new("systemctl").args([verb, "--quiet", SERVICE]).status();
+        let status =
+            status.context("the files are written, but systemctl cannot run; without systemd, add --no-start")?;
+        ensure!(
+            status.success(),
+            "the files are written, but `systemctl {verb} {SERVICE}` has failed: `journalctl -u {SERVICE} -n 20` says \
+             why. The user {USER} must own the folder identity"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! Restores one tree of a backup into a running cluster: its spec is applied and stopped, and gets the saved mailboxes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::backup::TreeStep;
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::mail::{Leftover, MAX_MAIL_BYTES, Payload};
+use pando_protocol::message::Difference;
+use pando_protocol::rejection::Rejection;
+
+use super::parts_of;
+use super::restore::{INCARNATIONS_A_SECOND, MESSAGES_A_SECOND, SPARE_SECONDS, damaged, ensure_rules, staged};
+use crate::parts::{Part, begun_with, completed, with_parts};
+use crate::state::cluster::{Cluster, Hold};
+use crate::state::event_facts::EventFacts;
+use crate::state::mailbox::{Content, MessageLabel, State};
+use crate::state::restore::{BackupMoment, RestoreProgress, UnfinishedRestore};
+use crate::state::subtree::entries_within;
+use crate::state::transition::Transition;
+use crate::tree::specs::SpecOrigin;
+
+impl Transition<'_> {
+    /// Takes one step. A step that is refused changes nothing.
+    pub(super) fn restore_tree(
+        &mut self,
+        backup: u64,
+        tree: &TreeName,
+        step: &TreeStep,
+    ) -> Result<Vec<Difference>, Rejection> {
+        let root = Path::root(tree);
+        ensure_absent(self.cluster, &root)?;
+        let moment = self.cluster.restore.as_ref().and_then(|restore| restore.progress.of_tree).ok_or_else(damaged);
+        let (pieces, moment, staged) = match step {
+            TreeStep::Begin { rules, age_seconds } => {
+                ensure_rules(self.cluster, *rules)?;
+                let moment = BackupMoment { begun: self.now(), age: Duration::from_secs((*age_seconds).into()) };
+                (0, moment, Cluster::default())
+            }
+            TreeStep::Add { after, piece } => {
+                let (staged, moment) = (staged(self.cluster, backup, *after)?, moment?);
+                let staged = (*after > 0).then_some(staged);
+                (after + 1, moment, with_piece(staged, piece, &root, moment).ok_or_else(damaged)?)
+            }
+            TreeStep::Finish { pieces } => {
+                let saved = completed(staged(self.cluster, backup, *pieces)?).map_err(|_| damaged())?;
+                return self.add_saved_tree(saved, &root, moment?);
+            }
+        };
+        let progress = RestoreProgress { backup, pieces, at: self.now(), of_tree: Some(moment) };
+        self.cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
+        Ok(Vec::new())
+    }
+
+    fn add_saved_tree(
+        &mut self,
+        mut saved: Cluster,
+        root: &Path,
+        moment: BackupMoment,
+    ) -> Result<Vec<Difference>, Rejection> {
+        ensure_rules(self.cluster, saved.head.rules)?;
+        let missing =
+            || Rejection::NotRestored(format!("it has no tree {root}; check the name, or use an older backup"));
+        let spec = saved.trees.get(&root.tree()).ok_or_else(missing)?.as_ref().clone();
+        saved.head.now = self.now();
+        let mut within_backup = Transition::new(&mut saved, self.wall);
+        within_backup.raise_rules(self.cluster.head.rules);
+        within_backup.mail().forget_all_workers();
+        let bytes: u64 = saved.mail.values().map(|mailbox| mailbox.bytes).sum();
+        if self.cluster.head.mail_bytes + bytes > MAX_MAIL_BYTES {
+            return Err(Rejection::NotRestored(format!(
+                "its mailboxes hold {bytes} bytes, and a cluster takes {MAX_MAIL_BYTES} in all; purge other messages first"
+            )));
+        }
+        // Nothing is placed before the end of this command, so no child starts in between.
+        let differences = self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Apply)?;
+        _ = self.operator_stop(root);
+        for (path, member) in &saved.members {
+            // A spawned child does not come back, so its stop is refused.
+            _ = match member.hold {
+                Hold::Stopped => self.operator_stop(path),
+                Hold::Quarantined => self.quarantine(path),
+                Hold::None | Hold::Lifted => continue,
+            };
+        }
+        let (head, seconds) = (&mut self.cluster.head, moment.age.as_secs() + SPARE_SECONDS);
+        head.next_incarnation =
+            head.next_incarnation.max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
+        head.message_numbers = head.message_numbers.max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND);
+        let (mut messages, mut dead_letters) = (0, 0);
+        for (path, mailbox) in saved.mail {
+            messages += mailbox.messages.len() as u64 + mailbox.scheduled.count();
+            dead_letters += mailbox.dead.len() as u64;
+            self.mail().adopt(&path, Arc::unwrap_or_clone(mailbox));
+        }
+        self.cluster.restore = None;
+        self.report(root, None, EventFacts::TreeRestored { messages, dead_letters });
+        Ok(differences)
+    }
+}
+
+fn ensure_absent(cluster: &Cluster, root: &Path) -> Result<(), Rejection> {
+    let why = match entries_within(&cluster.mail, root).next() {
+        _ if cluster.member(root).is_some() => format!("the cluster has a tree {root}; delete it first"),
+        Some((path, _)) => format!(
+            "the mailbox {path} still holds dead letters or state; save what you need, and then remove them with \
+             `pando dead-letters purge` and `pando state delete`"
+        ),
+        None => return Ok(()),
+    };
+    Err(Rejection::NotRestored(why))
+}
+
+/// Adds the parts of a piece that belong to the tree. `staged` is `None` for the first piece.
+fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: BackupMoment) -> Option<Cluster> {
+    let mut parts = parts_of(piece)?.into_iter();
+    let staged = staged.or_else(|| begun_with(parts.by_ref().take(1)).ok())?;
+    let shift = TimeShift { from: staged.head.now + moment.age, to: moment.begun };
+    with_parts(staged, parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part))).ok()
+}
+
+/// The members are not restored, but the mailboxes need them to let go of their workers.
+fn belongs_to(part: &Part, root: &Path) -> bool {
+    match part {
+        Part::Tree(name, _) => *name == root.tree(),
+        Part::Member(path, _)
+        | Part::Pending(_, path)
+        | Part::Timer(_, path)
+        | Part::Mailbox(path, _)
+        | Part::Message(path, ..)
+        | Part::DeadLetter(path, ..)
+        | Part::EndedId(path, ..)
+        | Part::Reply(path, ..)
+        | Part::Worker(path, ..)
+        | Part::Accusation(path, ..)
+        | Part::Risky(path, ..)
+        | Part::Scheduled(path, ..)
+        | Part::KeyState(path, ..) => path.is_within(root),
+        Part::Head(_)
+        | Part::Node(..)
+        | Part::Event(_)
+        | Part::Client(..)
+        | Part::Ended(..)
+        | Part::Crash(..)
+        | Part::Assigned(..)
+        | Part::RoomKept(..)
+        | Part::Hand(..)
+        | Part::Apart(_)
+        | Part::QueueResumes(_)
+        | Part::Departure(_)
+        | Part::Cooldown(_)
+        | Part::Token(..)
+        | Part::KeptSpec(_)
+        | Part::Rollout(..)
+        | Part::Replacement(..)
+        | Part::Gate(..)
+        | Part::Gated(..)
+        | Part::Restore(_)
+        | Part::Schedule(..)
+        | Part::Spawned(..)
+        | Part::Task(..) => false,
+    }
+}
+
+/// Translates the times of a backup into those of this cluster, so that messages keep their age and their expiry.
+#[derive(Clone, Copy)]
+struct TimeShift {
+    from: Duration,
+    to: Duration,
+}
+
+impl TimeShift {
+    fn time(self, time: Duration) -> Duration {
+        (time + self.to).saturating_sub(self.from)
+    }
+
+    fn content(self, content: &Content) -> Content {
+        let at = self.time(content.at);
+        let expires = content.expiry().map(|expiry| self.time(expiry).saturating_sub(at));
+        Content::new(content.payload.clone(), MessageLabel { expires, ..content.label().clone() }, at, content.wall)
+    }
+
+    fn part(self, mut part: Part) -> Part {
+        if let Part::Message(_, _, message) = &mut part {
+            message.content = self.content(&message.content);
+            if let State::Delayed(until) = &mut message.state {
+                *until = self.time(*until);
+            }
+        } else if let Part::DeadLetter(_, _, letter) = &mut part {
+            let letter = Arc::make_mut(letter);
+            (letter.content, letter.at) = (self.content(&letter.content), self.time(letter.at));
+        } else if let Part::Scheduled(_, _, _, content) = &mut part {
+            *content = self.content(content);
+        } else if let Part::EndedId(_, (at, _), _) | Part::Reply(_, (at, _), _) = &mut part {
+            *at = self.time(*at);
+        }
+        part
+    }
+}

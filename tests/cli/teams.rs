@@ -1,0 +1,188 @@
+//! People with their own names and roles, revoked certificates, warnings of expiry, and the dashboard behind a proxy.
+
+use std::process::{Command, Stdio};
+
+use pando_tests::cluster::{Cluster, Options, SOON, repository};
+use pando_tests::wait::wait_until;
+
+use super::roles::pando_as;
+use super::{Ran, apply_with_mailboxes, pando, spec_file};
+
+const POOLS: &str = r#"
+name = "NAME"
+children = [{ id = "web", command = ["mail-worker"], count = 1, mailbox = {}, env = { KEY = "swordfish" } }]
+"#;
+
+async fn cluster_with(trees: &[&str]) -> Cluster {
+    let cluster = Cluster::with(Options { voters: 1, agents: 1, http: true, ..Options::default() }).await;
+    for tree in trees {
+        spec_file(&cluster, "t.toml", &POOLS.replace("NAME", tree));
+        apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+    }
+    cluster
+}
+
+/// The status and the body of a page.
+fn curl(url: &str, flags: &[&str]) -> (u16, String) {
+    let output = Command::new("curl").args(["-sk", "--noproxy", "*", "-w", "%{http_code}", url]).args(flags).output();
+    let mut body = String::from_utf8(output.unwrap().stdout).unwrap();
+    (body.split_off(body.len() - 3).parse().unwrap(), body)
+}
+
+#[tokio::test]
+async fn an_operator_steers_under_their_own_name_but_runs_no_new_program() {
+    let cluster = cluster_with(&["t"]).await;
+    pando(&cluster, "certs --ca ca --operator olga --named-admin anna").with_code(0);
+    for line in ["tree", "restart /t/web", "scale /t/web 2", "node drain n2", "node undrain n2", "mailbox pause /t/web"]
+    {
+        pando_as(&cluster, "olga", "n2", line).with_code(0);
+    }
+    for line in
+        ["apply t.toml", "revert t", "delete t", "run -- true", "token create x --role admin", "certs revoke anna"]
+    {
+        let ran = pando_as(&cluster, "olga", "n2", line);
+        assert!(ran.code != Some(0) && ran.stderr.contains("yours has the role operator"), "{line}: {ran:#?}");
+    }
+    assert!(!pando_as(&cluster, "olga", "n1", "spec t").with_code(0).stdout.contains("swordfish"));
+    pando_as(&cluster, "anna", "n1", "token create night --role operator").with_code(0);
+    assert_eq!(pando(&cluster, "token ls --output json").json()[0]["role"], "operator");
+    let events = pando(&cluster, "events --after 0").stdout;
+    assert!(events.contains("(by olga)") && events.contains("role operator (by anna)"), "{events}");
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_works() {
+    let mut cluster = cluster_with(&["t"]).await;
+    pando(&cluster, "certs --ca ca --named-admin anna --viewer eve").with_code(0);
+    let identity = cluster.folder().join("anna").display().to_string();
+    let mut following = cluster.cli_command(&["--identity", &identity, "events", "--follow", "--after", "0"]);
+    let mut following = following.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    std::io::Read::read_exact(following.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+    pando(&cluster, "certs revoke anna").with_code(0);
+    for node in ["n1", "n2"] {
+        let is_refused = |ran: &Ran| ran.code == Some(4) && ran.stderr.contains("was revoked");
+        wait_until("the refusal", SOON, async || pando_as(&cluster, "anna", node, "tree"), is_refused).await;
+        pando_as(&cluster, "eve", node, "tree").with_code(0);
+    }
+    wait_until("the end of the stream", SOON, async || following.try_wait().unwrap(), Option::is_some).await;
+    assert!(Ran::of(&following.wait_with_output().unwrap()).with_code(4).stderr.contains("was revoked"));
+    assert!(pando(&cluster, "certs revoke n2").with_code(4).stderr.contains("is a node"));
+
+    cluster.node("n1").kill();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    assert_eq!(pando(&cluster, "certs revoked --output json").json()[0]["name"], "anna");
+    assert!(pando(&cluster, "certs renew --ca ca --nodes").with_code(0).stderr.contains("anna is not renewed"));
+    pando_as(&cluster, "anna", "n1", "tree").with_code(4);
+    pando(&cluster, "certs renew --ca ca anna").with_code(0);
+    pando_as(&cluster, "anna", "n2", "tree").with_code(0);
+}
+
+#[tokio::test]
+async fn status_warns_of_certificates_and_one_command_renews_all_nodes_while_they_run() {
+    let cluster = cluster_with(&["t"]).await;
+    pando(&cluster, "wait t").with_code(0);
+    let children = cluster.all_children();
+    let status = async || pando(&cluster, "status").with_code(0).stdout;
+    pando(&cluster, "certs renew --ca ca --nodes --days 3 admin").with_code(0);
+    let warnings =
+        ["the certificate of n1 expires", "the certificate of n2 expires", "your certificate (admin) expires"];
+    wait_until("the warnings", SOON, status, |text| warnings.iter().all(|warning| text.contains(warning))).await;
+    let renewed = pando(&cluster, "certs renew --ca ca --nodes").with_code(0).stdout;
+    assert!(renewed.contains("renewed    node n1\n") && renewed.contains("renewed    node n2\n"), "{renewed}");
+    wait_until("the end of the warnings", SOON, status, |text| !text.contains("expires")).await;
+    assert_eq!(cluster.all_children(), children);
+
+    pando(&cluster, "certs --ca thief/ca --cluster test").with_code(0);
+    let foreign = pando(&cluster, "certs renew --ca thief/ca --nodes").with_code(1);
+    assert!(foreign.stderr.contains("node n2 was not renewed"), "{foreign:#?}");
+}
+
+#[tokio::test]
+async fn a_token_for_one_path_opens_the_dashboard_and_sees_nothing_else() {
+    let mut cluster = cluster_with(&["shop", "secret"]).await;
+    let token = pando(&cluster, "token create team --role operator --path /shop").with_code(0).stdout;
+    pando(&cluster, "send /secret/web hello --id hidden-id").with_code(0);
+    pando(&cluster, "stop /secret").with_code(0);
+    let (base, header) =
+        (cluster.node("n1").http().unwrap().to_owned(), format!("Authorization: Bearer {}", token.trim()));
+    let page = |page: &str| curl(&format!("http://{base}/ui/{page}"), &["-H", &header]);
+    for own in [
+        "",
+        "trees",
+        "mailboxes",
+        "events",
+        "search?q=web",
+        "spec?path=/shop",
+        "timeline?path=/shop",
+        "stored-log?path=/shop",
+    ] {
+        let (status, body) = page(own);
+        assert!(
+            status == 200 && body.contains("/shop") && !body.contains("/secret") && !body.contains("swordfish"),
+            "{own}: {body}"
+        );
+    }
+    for search in ["search?q=hidden-id", "search?q=2", "search?q=3", "tree?path=/shop/secret"] {
+        assert!(!page(search).1.contains("path=/secret"), "{search}");
+    }
+    let subjects = ["tree", "log", "stored-log", "spec", "timeline", "mailbox", "message", "keys", "events", "action"];
+    for other in subjects
+        .map(|page| format!("{page}?path=/secret/web&do=start"))
+        .into_iter()
+        .chain(["nodes".into(), "node?node=n1".into()])
+    {
+        assert_eq!(page(&other).0, 403, "{other}");
+    }
+    assert!(page("tree?path=/shop/web").1.contains("do=scale"));
+}
+
+#[tokio::test]
+async fn the_nginx_configuration_of_the_manual_logs_people_in_under_their_own_tokens() {
+    if !pando_tests::needs::programs(&["nginx"]) {
+        return;
+    }
+    let mut cluster = cluster_with(&["t"]).await;
+    let token = pando(&cluster, "token create olga --role operator").with_code(0).stdout;
+    let (node, proxy) =
+        (cluster.node("n1").http().unwrap().to_owned(), pando_tests::cluster::free_address("127.0.0.1"));
+    let folder = cluster.folder().display().to_string();
+    let manual = std::fs::read_to_string(repository().join("docs/dashboard.md")).unwrap();
+    let block = manual.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
+    let block = block
+        .replace("pando_0123…", token.trim())
+        .replace("127.0.0.1:7480", &node)
+        .replace("listen 443", &format!("listen {proxy}"));
+    let block = block.replace("/etc/nginx/cert.pem", "admin/cert.pem").replace("/etc/nginx/key.pem", "admin/key.pem");
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};")).concat();
+    let head = "daemon off; master_process off; pid nginx.pid; events {}";
+    spec_file(
+        &cluster,
+        "nginx.conf",
+        &format!("{head} http {{ access_log off; {temporary} {} }}", block.replace("/etc/nginx/", "")),
+    );
+    spec_file(&cluster, "people", "olga:{PLAIN}a\nguest:{PLAIN}b\n");
+    let mut nginx = tokio::process::Command::new("nginx");
+    nginx.env("PATH", pando_tests::needs::search_path());
+    let _nginx = nginx
+        .args(["-e", "stderr", "-p", &folder, "-c", &format!("{folder}/nginx.conf")])
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+
+    let page = |page: &str, flags: &[&str]| curl(&format!("https://{proxy}/pando/{page}"), flags);
+    wait_until("nginx", SOON, async || page("", &[]).0, |status| *status == 401).await;
+    assert!(page("", &["-u", "olga:a"]).1.contains("<strong>token olga</strong> with the role operator"));
+    let origin = format!("Origin: https://{proxy}");
+    let stop = ["-u", "olga:a", "-H", &origin, "-d", "do=stop&path=/t&affected=9&until=0"];
+    assert_eq!(page("action", &stop).0, 303);
+    assert!(pando(&cluster, "events --after 0").stdout.contains("stopped by an operator (by token olga)"));
+    // Somebody without a token in the map gets the login form.
+    let login = page("login", &["-i", "-u", "guest:b", "-H", &origin, "-d", &format!("token={}", token.trim())]).1;
+    assert!(login.contains("SameSite=Lax; Secure"), "{login}");
+    let hidden_host = curl(&format!("http://{node}/ui/login"), &["-H", "Origin: http://pando.corp", "-d", "token=x"]);
+    assert!(hidden_host.0 == 403 && hidden_host.1.contains(&format!("from pando.corp, but the request is for {node}")));
+    pando(&cluster, "token revoke olga").with_code(0);
+    assert_eq!(page("", &["-u", "olga:a"]).0, 401);
+}
