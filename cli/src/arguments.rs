@@ -116,7 +116,7 @@ impl CommandLine {
             Verb::Node(verb) => verb.run(&target).await,
             Verb::Cluster(verb) => verb.run(&target).await,
             Verb::Completions(verb) => verb.run(Self::command()),
-            Verb::Man(verb) => verb.run(Self::command()),
+            Verb::Man(verb) => verb.run(crate::help::complete(Self::command())),
         }
     }
 }

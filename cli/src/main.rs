@@ -17,6 +17,7 @@ mod context;
 mod differences;
 mod exit;
 mod following;
+mod help;
 mod message_text;
 mod moving;
 mod output;
@@ -31,14 +32,16 @@ mod waiting;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use pando_protocol::{human, timestamp};
 
 use crate::arguments::CommandLine;
 use crate::exit::Failure;
 
 fn main() -> ExitCode {
-    let arguments = CommandLine::parse();
+    let mut command = help::complete(CommandLine::command());
+    let arguments = CommandLine::from_arg_matches_mut(&mut command.get_matches_mut());
+    let arguments = arguments.unwrap_or_else(|error| error.format(&mut command).exit());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::failed(anyhow::Error::new(error).context("cannot start")).report(),

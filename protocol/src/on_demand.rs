@@ -1,4 +1,4 @@
-//! Children that start on request: the children of a template, and tasks. See `docs/on-demand.md` and `docs/tasks.md`.
+//! Children that start on request: the children of a template, and tasks. See `docs/on-demand.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

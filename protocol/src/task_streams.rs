@@ -1,4 +1,4 @@
-//! The standard input and output of a task, byte for byte. See `docs/tasks.md`.
+//! The standard input and output of a task, byte for byte. See `docs/on-demand.md#run-a-single-task`.
 //!
 //! The task needs [`ProcessSpec::is_attached`](crate::spec::ProcessSpec::is_attached). Every request names a position in
 //! its stream, so a client may repeat it through any node, and nothing is lost or passed on twice.

@@ -40,7 +40,7 @@ backoff = { base = "10ms", cap = "50ms" }
 """
 SCREENS = [(1280, "light"), (400, "dark")]
 MORE_SCREENS = [(1280, "dark"), (400, "light"), (800, "light"), (2000, "light"), (2000, "dark")]
-IN_THE_MANUAL = {"overview": "light", "child": "dark", "dead-letter": "light", "timeline": "light"}
+IN_THE_MANUAL = {"overview": "light", "child": "dark", "dead-letter": "light"}
 OVERFLOWS = "return [...document.querySelectorAll('html, .card, .scroll')].some(box => box.scrollWidth > box.clientWidth)"
 
 

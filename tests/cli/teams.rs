@@ -88,6 +88,8 @@ async fn status_warns_of_certificates_and_one_command_renews_all_nodes_while_the
     let warnings =
         ["the certificate of n1 expires", "the certificate of n2 expires", "your certificate (admin) expires"];
     wait_until("the warnings", SOON, status, |text| warnings.iter().all(|warning| text.contains(warning))).await;
+    // A node may run from a folder beside the CA.
+    std::os::unix::fs::symlink("n2/identity", cluster.folder().join("beside")).unwrap();
     let renewed = pando(&cluster, "certs renew --ca ca --nodes").with_code(0).stdout;
     assert!(renewed.contains("renewed    node n1\n") && renewed.contains("renewed    node n2\n"), "{renewed}");
     wait_until("the end of the warnings", SOON, status, |text| !text.contains("expires")).await;

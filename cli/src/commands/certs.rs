@@ -108,6 +108,8 @@ impl CertsCommand {
                 let authority = Authority::open(&ca).map_err(failure)?.with_validity(validity.duration());
                 if folders.is_empty() {
                     folders = running::without_revoked(&authority, held_beside(&ca, &authority)?, target).await;
+                    // A node may run from such a folder, and a new key there would not match the certificate that it is sent.
+                    folders.retain(|folder| authority.holder(folder).is_ok_and(|holder| holder.role != Role::Node));
                 }
                 // The folders come first, because the admin's own certificate may have expired.
                 renew_folders(&authority, &folders)?;

@@ -29,8 +29,6 @@ const NETWORK: &str = "PANDO_NODE_NETWORK";
 ///
 /// The first call also makes the CA, your own certificate and a context. Its first three nodes become voters. Later
 /// calls with the same CA add agents, or write the file of a voter again.
-///
-/// Example: pando setup --cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
 #[derive(Debug, Args)]
 pub struct SetupCommand {
     /// The name and address of each node; the default port is 7400

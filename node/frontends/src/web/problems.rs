@@ -85,7 +85,7 @@ pub fn find(survey: &StateSurvey) -> ProblemList {
     all.extend(survey.rows().iter().filter_map(|row| of_update(&survey.cluster, row)));
     let members = troubled_members(survey);
     all.extend(members.iter().take(EXPLAINED).filter_map(|trouble| of_member(survey, trouble)));
-    all.extend(survey.mailboxes().iter().flat_map(|row| of_mailbox(&survey.cluster, row)));
+    all.extend(survey.mailboxes().iter().flat_map(|row| of_mailbox(survey, row)));
     let of_members = members.iter().map(|trouble| (trouble.row.path.clone(), trouble.tone, trouble.label()));
     let of_others = all.iter().filter_map(|one| Some((one.address.path().ok()?, one.tone, one.label.clone())));
     let worst = worst_below(of_members.chain(of_others));

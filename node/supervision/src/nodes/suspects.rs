@@ -1,4 +1,4 @@
-//! Finds children that take their nodes down. See `docs/quarantine.md`.
+//! Finds children that take their nodes down. See `docs/failover.md#children-that-take-nodes-down`.
 //!
 //! ```text
 //!   five losses in a row ──► suspect ── a pause, then a trial ──► lost alone on two nodes ──► quarantined

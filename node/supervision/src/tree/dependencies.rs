@@ -1,4 +1,4 @@
-//! `after`: a run starts only while its dependencies are ready. See `docs/dependencies.md`.
+//! `after`: a run starts only while its dependencies are ready. See `docs/supervision.md#dependencies`.
 //!
 //! ```text
 //!   dependency is down ──► it is ready: one scout starts ──► the scout stays up: the others follow in steps

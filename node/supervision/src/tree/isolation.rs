@@ -1,4 +1,4 @@
-//! `when_spent = "hold"`: a member that has spent its budget stays down alone. See `docs/isolation.md`.
+//! `when_spent = "hold"`: a member that has spent its budget stays down alone. See `docs/supervision.md#isolate-failures`.
 
 use std::sync::Arc;
 

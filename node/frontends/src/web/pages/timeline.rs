@@ -132,14 +132,18 @@ fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Markup {
     }
 }
 
+/// Endings of one child in a row count as one if they are of the same kind, so that a crash loop hides no others.
 fn endings(rows: &[Row]) -> Markup {
-    let mut newest = BTreeMap::<_, &Ending>::new();
+    let mut newest = BTreeMap::<_, (&Ending, usize)>::new();
     for ((node, path), bars) in rows {
-        newest.extend(bars.iter().filter_map(|bar| bar.ending.as_ref()).map(|end| ((end.at, path, node), end)));
+        for series in bars.chunk_by(|one, other| one.tone() == other.tone()) {
+            let last = series.last().and_then(|bar| bar.ending.as_ref());
+            newest.extend(last.map(|end| ((end.at, path, node), (end, series.len()))));
+        }
     }
-    let cells = newest.into_iter().rev().take(ENDINGS_NAMED).map(|((at, path, node), end)| {
-        let cells = [html! { (clock(at)) }, member_link(path), node_link(Some(node)), html! { (excerpt(&end.why)) }];
-        (format!("{at} {path}"), cells)
+    let cells = newest.into_iter().rev().take(ENDINGS_NAMED).map(|((at, path, node), (end, count))| {
+        let why = html! { (excerpt(&end.why)) @if count > 1 { " " span.chip { "the last of " (count) } } };
+        (format!("{at} {path}"), [html! { (clock(at)) }, member_link(path), node_link(Some(node)), why])
     });
     let columns = [("Time", "muted"), ("Child", "name"), ("Node", "wide"), ("How it ended", "text")];
     card("Last endings", html! {}, table(columns, cells, "No run has ended in this period."))

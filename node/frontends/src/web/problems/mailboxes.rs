@@ -1,18 +1,20 @@
 //! Finds what is wrong with a mailbox.
 
+use pando_node_host::trends::{Metric, SLOT_MS};
 use pando_protocol::human;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::MailboxRow;
-use pando_supervision::Cluster;
 
 use super::ClusterProblem;
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::backlog;
 use crate::web::letter_errors::error_of;
+use crate::web::survey::StateSurvey;
 use crate::web::widgets::{PageTone, counted, excerpt, number, size};
 
-pub fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
+pub fn of_mailbox(survey: &StateSurvey, row: &MailboxRow) -> Vec<ClusterProblem> {
+    let cluster = &survey.cluster;
     let (path, mut found) = (&row.path, Vec::new());
     let problem = |tone, label, what: &str| {
         ClusterProblem::new(tone, label, format!("{path} {what}"), PageAddress::at("mailbox", path))
@@ -57,7 +59,7 @@ pub fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
                 .fact("Why", backlog.size)
                 .fact("Outlook", backlog.outlook)
                 .fact("To do", "Add workers, or find out why they are slow.")
-                .since(Some(backlog.since)),
+                .since(Some(backlog.since.min(last_empty(survey, path).unwrap_or(u64::MAX)))),
         );
     }
     if let held @ 1.. = mailbox.map_or(0, |mailbox| mailbox.key_summary().held) {
@@ -81,6 +83,14 @@ pub fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
         );
     }
     found
+}
+
+/// When a sample of the last hour has last found no waiting message.
+fn last_empty(survey: &StateSurvey, path: &Path) -> Option<u64> {
+    let record = survey.trends.read();
+    let waiting = record.sum(record.last_slot(), Metric::Waiting, |own, _| own == Some(path));
+    let age = waiting.iter().rev().position(|count| *count == Some(0))? as u64;
+    Some((record.last_slot() + 1 - age) * SLOT_MS)
 }
 
 /// Why a mailbox delivers nothing. A retry delay alone is no problem.

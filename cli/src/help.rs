@@ -1,0 +1,94 @@
+//! Groups the commands in `pando --help` by purpose, and gives the common ones examples.
+
+use clap::Command;
+
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Try Pando", &["dev"]),
+    ("Deploy", &["apply", "check", "diff", "spec", "revert", "delete", "wait"]),
+    ("See what happens", &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard"]),
+    ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine"]),
+    ("Run work on request", &["run", "job", "spawn", "despawn"]),
+    ("Work with messages", &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"]),
+    ("Manage the cluster", &["setup", "node", "rebalance", "cluster", "certs", "token"]),
+    ("Get help", &["completions", "man"]),
+];
+
+const EXAMPLES: [(&str, &[&str]); 16] = [
+    ("dev", &["--nodes 3"]),
+    ("setup", &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"]),
+    ("apply", &["shop.toml --wait"]),
+    ("diff", &["shop.toml --exit-code"]),
+    ("tree", &["/shop", "--watch"]),
+    ("explain", &["/shop/web"]),
+    ("logs", &["/shop/web --follow", "/shop --since 10m"]),
+    ("restart", &["/shop/web"]),
+    ("scale", &["/shop/orders 8"]),
+    ("run", &["-- uname -a"]),
+    ("send", &["/shop/orders hello", "/shop/orders --lines orders.jsonl"]),
+    ("ask", &["/shop/orders hello"]),
+    ("dead-letters", &["ls /shop/orders", "redrive /shop/orders --dry-run"]),
+    ("node", &["ls", "drain n2"]),
+    ("certs", &["--ca ca --operator olga", "renew --ca ca --nodes", "revoke olga"]),
+    ("token", &["create ci --role admin --path /shop"]),
+];
+
+/// The width of the column of names, and of the descriptions beside it. Together they fit 100 columns.
+const NAME_WIDTH: usize = 16;
+const TEXT_WIDTH: usize = 84;
+
+/// Adds the groups and the examples to the command line.
+pub fn complete(mut command: Command) -> Command {
+    let mut list = String::new();
+    for (title, names) in GROUPS {
+        list += &format!("{title}:\n");
+        list.extend(names.iter().filter_map(|name| command.find_subcommand(name)).map(entry));
+        list.push('\n');
+    }
+    for (name, examples) in EXAMPLES {
+        let lines: Vec<_> = examples.iter().map(|words| format!("  pando {name} {words}")).collect();
+        command = command.mut_subcommand(name, |verb| verb.after_help(format!("Examples:\n{}", lines.join("\n"))));
+    }
+    let end = "Options:\n{options}\n\n`pando help COMMAND` explains a command.";
+    command.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{end}"))
+}
+
+fn entry(verb: &Command) -> String {
+    let (mut text, mut width) = (format!("  {:<1$}", verb.get_name(), NAME_WIDTH - 3), 0);
+    for word in verb.get_about().unwrap_or_default().to_string().split(' ') {
+        if width + word.len() > TEXT_WIDTH {
+            text += &format!("\n{:1$}", "", NAME_WIDTH - 1);
+            width = 0;
+        }
+        text.extend([" ", word]);
+        width += word.len() + 1;
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::arguments::CommandLine;
+
+    #[test]
+    fn every_command_is_in_exactly_one_group() {
+        let command = CommandLine::command();
+        let mut all: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        all.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, all);
+    }
+
+    #[test]
+    fn every_example_is_a_valid_command() {
+        for (name, words) in EXAMPLES.iter().flat_map(|(name, all)| all.iter().map(move |words| (name, words))) {
+            let line = ["pando", name].into_iter().chain(words.split(' '));
+            if let Err(error) = complete(CommandLine::command()).try_get_matches_from(line) {
+                panic!("pando {name} {words}: {error}");
+            }
+        }
+    }
+}
