@@ -57,8 +57,8 @@ def test_a_token_logs_in_until_it_is_revoked(grove, page):
     address = grove.page_of("n1") + "node?node=n2"
     page.log_in(address, "wrong")
     page.shows("This token is unknown")
-    page.log_in(address, grove.run("token", "create", "narrow", "--role", "admin", "--path", "/app"))
-    page.shows("without --path")
+    page.log_in(address, grove.run("token", "create", "narrow", "--role", "producer"))
+    page.shows("This token may not read")
     assert all("403" in message for message in page.console())
     token = grove.run("token", "create", "on-call", "--role", "admin")
     page.log_in(address, f" {token} ")
