@@ -3,15 +3,16 @@
 import json
 
 import pytest
-from grove import wait_until
+from browser import Browser
+from grove import Grove, wait_until
 from selenium.webdriver.common.by import By
 
 
-def column(page, card):
+def column(page: Browser, card: str) -> list[str]:
     return page.script(f"return [...document.querySelectorAll('#{card} td.name')].map(cell => cell.innerText.trim())")
 
 
-def test_plots_show_a_queue_and_a_deploy_and_outlive_the_restart_of_a_voter(grove, app, page):
+def test_plots_show_a_queue_and_a_deploy_and_outlive_the_restart_of_a_voter(grove: Grove, app: None, page: Browser) -> None:
     grove.run("mailbox", "pause", "/app/jobs")
     grove.run("send", "/app/jobs", "--lines", "-", stdin="{}\n" * 37)
     token = grove.run("token", "create", "plots", "--role", "viewer")
@@ -29,7 +30,7 @@ def test_plots_show_a_queue_and_a_deploy_and_outlive_the_restart_of_a_voter(grov
     page.shows("n2 lost", ".legend", 60)
 
 
-def test_the_timeline_has_a_lane_for_each_node_and_shows_how_runs_ended(grove, page):
+def test_the_timeline_has_a_lane_for_each_node_and_shows_how_runs_ended(grove: Grove, page: Browser) -> None:
     grove.apply('name = "moving"\nchildren = [{ id = "web", command = ["sleep", "1000"] }]')
     page.open("timeline?path=/moving&minutes=2")
     grove.run("kill", "/moving/web")
@@ -41,7 +42,7 @@ def test_the_timeline_has_a_lane_for_each_node_and_shows_how_runs_ended(grove, p
     page.console()  # The page may have come from the lost node.
 
 
-def test_dead_letters_are_grouped_by_error_and_the_selected_ones_are_redriven(grove, app, page):
+def test_dead_letters_are_grouped_by_error_and_the_selected_ones_are_redriven(grove: Grove, app: None, page: Browser) -> None:
     trace = 'Traceback (most recent call last):\n  File "shop.py", line 3\nKeyError: order {}'
     for name, error in [("a", trace.format(1)), ("b", trace.format(22)), ("c", trace.format(3)), ("d", "no stock")]:
         grove.run("send", "/app/jobs", json.dumps({"who": f"buyer-{name}", "error": error}), "--id", name)
@@ -67,7 +68,7 @@ def test_dead_letters_are_grouped_by_error_and_the_selected_ones_are_redriven(gr
     assert sorted(column(page, "dead-letters")) == ["b", "d"]
 
 
-def test_the_spec_shows_what_a_revert_would_change_and_hides_secrets(grove, page):
+def test_the_spec_shows_what_a_revert_would_change_and_hides_secrets(grove: Grove, page: Browser) -> None:
     spec = 'name = "site"\nchildren = [{ id = "web", command = ["sleep", "TIME"], env = { KEY = "swordfish" } }]'
     for time in ["1001", "1002"]:
         grove.apply(spec.replace("TIME", time))
@@ -79,7 +80,7 @@ def test_the_spec_shows_what_a_revert_would_change_and_hides_secrets(grove, page
     assert "swordfish" not in page.driver.page_source
 
 
-def test_tables_are_sorted_and_old_log_lines_are_found(grove, page):
+def test_tables_are_sorted_and_old_log_lines_are_found(grove: Grove, page: Browser) -> None:
     grove.apply("""
         name = "loud"
         children = [
@@ -105,7 +106,7 @@ def test_tables_are_sorted_and_old_log_lines_are_found(grove, page):
 
 
 @pytest.mark.slow
-def test_a_backlog_is_a_problem_of_its_tree(grove, page):
+def test_a_backlog_is_a_problem_of_its_tree(grove: Grove, page: Browser) -> None:
     grove.apply("""
         name = "slow"
         children = [{ id = "w", command = ["pando", "work", "--", "sleep", "10"], mailbox = {} }]
