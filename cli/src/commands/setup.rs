@@ -204,6 +204,10 @@ fn machine(text: &str) -> Result<Machine, String> {
     if name.as_str().contains('_') || name.as_str().ends_with('-') {
         return Err(format!("{name} cannot be used in a certificate: use a-z, 0-9 and -, and do not end with -"));
     }
+    // The printed commands would take such a host for a flag.
+    if host.trim().starts_with('-') {
+        return Err(format!("{host:?} is not a host: write an address such as 10.0.0.1 or n1.example.com"));
+    }
     let address = match host.trim().trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
         Err(_) if host.contains(':') => host.into(),

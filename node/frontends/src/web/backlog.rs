@@ -64,7 +64,7 @@ mod tests {
         assert!(outlook(90, 389, 0, 3).contains("gone in 2 h"));
         assert!(outlook(90, 100, 30, 20).contains("grows, and would need 5 m"));
         assert!(outlook(90, 1, 0, 0).contains("does not shrink, because no worker"));
-        assert!(outlook(300, 10, 0, 600).contains("gone in 1 s"), "it is old");
+        assert!(outlook(300, 10, 0, 600).contains("gone in 1.0 s"), "it is old");
         assert_eq!([outlook(59, 9_000, 900, 1), outlook(90, 100, 0, 50)], ["", ""]);
     }
 }
