@@ -74,36 +74,37 @@ impl Mail<'_> {
 impl Mailbox {
     /// Changes a worker, and keeps the lists of workers up to date.
     pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
-        let was_trusting = self.streaks.is_empty();
-        let mut worker = self.workers.get(path).cloned().unwrap_or_default();
-        if self.is_free(&worker) {
-            self.free.remove(&(worker.held(), path.clone()));
-        }
+        let limits = self.worker_limits();
+        // This runs three times for each message, so it must not copy a worker that only this state has.
+        let worker = Arc::make_mut(match self.workers.get_mut(path) {
+            Some(worker) => worker,
+            None => self.workers.entry(path.clone()).or_default(),
+        });
+        let before = limits.is_free(worker).then(|| worker.held());
         self.well -= u64::from(worker.is_well());
-        self.worker_index.set(path, &worker, false);
-        let result = change(Arc::make_mut(&mut worker));
-        self.worker_index.set(path, &worker, true);
+        self.worker_index.set(path, worker, false);
+        let result = change(worker);
+        self.worker_index.set(path, worker, true);
         self.well += u64::from(worker.is_well());
-        if self.is_free(&worker) {
-            self.free.insert((worker.held(), path.clone()));
+        let after = limits.is_free(worker).then(|| worker.held());
+        if before != after {
+            self.free.extend(after.map(|held| (held, path.clone())));
+            if let Some(held) = before {
+                self.free.remove(&(held, path.clone()));
+            }
         }
-        if worker.streak.is_empty() {
-            self.streaks.remove(path);
-        } else {
-            self.streaks.insert(path.clone());
+        for (set, belongs) in [
+            (&mut self.streaks, !worker.streak.is_empty()),
+            (&mut self.failing, worker.failing().is_some()),
+            (&mut self.watched, worker.is_watched()),
+        ] {
+            if belongs {
+                set.insert(path.clone());
+            } else if !set.is_empty() {
+                set.remove(path);
+            }
         }
-        if worker.failing().is_some() {
-            self.failing.insert(path.clone());
-        } else {
-            self.failing.remove(path);
-        }
-        if worker.is_watched() {
-            self.watched.insert(path.clone());
-        } else {
-            self.watched.remove(path);
-        }
-        self.workers.insert(path.clone(), worker);
-        self.recount_if_changed(was_trusting);
+        self.recount_if_changed(limits.is_trusting);
         result
     }
 
@@ -121,13 +122,45 @@ impl Mailbox {
 
     /// Whether a worker can take a message more.
     pub(super) fn is_free(&self, worker: &Worker) -> bool {
+        self.worker_limits().is_free(worker)
+    }
+
+    /// Most messages that a worker may hold now.
+    pub(super) fn credit(&self, worker: &Worker) -> u32 {
+        self.worker_limits().credit(worker)
+    }
+
+    /// Most messages that a worker which says what it starts may have been given.
+    pub(super) fn allowance(&self, run: &WorkerRun) -> u32 {
+        self.worker_limits().allowance(run)
+    }
+
+    fn worker_limits(&self) -> WorkerLimits {
+        WorkerLimits { prefetch: self.spec.prefetch, is_trusting: self.streaks.is_empty() }
+    }
+
+    /// Makes the list of free workers anew, after what they may hold has changed.
+    pub fn recount_free(&mut self) {
+        let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
+        self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
+    }
+}
+
+/// The facts of a mailbox that decide how many messages its workers get.
+#[derive(Clone, Copy)]
+struct WorkerLimits {
+    prefetch: u32,
+    is_trusting: bool,
+}
+
+impl WorkerLimits {
+    fn is_free(self, worker: &Worker) -> bool {
         look();
         let Some(run) = &worker.run else { return false };
         !run.stopping && !run.alone && worker.held() < u64::from(self.credit(worker))
     }
 
-    /// Most messages that a worker may hold now.
-    pub(super) fn credit(&self, worker: &Worker) -> u32 {
+    fn credit(self, worker: &Worker) -> u32 {
         match &worker.run {
             None => 0,
             Some(_) if worker.is_paused() => 0,
@@ -137,20 +170,12 @@ impl Mailbox {
         }
     }
 
-    /// Most messages that a worker which says what it starts may have been given.
-    pub(super) fn allowance(&self, run: &WorkerRun) -> u32 {
-        run.readiness.prefetch.min(self.spec.prefetch).max(1)
+    fn allowance(self, run: &WorkerRun) -> u32 {
+        run.readiness.prefetch.min(self.prefetch).max(1)
     }
 
     /// How many messages its node may buffer beyond that. A worker that may be getting sick has no buffer.
-    fn ahead(&self, worker: &Worker, run: &WorkerRun) -> u32 {
-        let is_trusting = worker.setbacks.is_none() && self.streaks.is_empty();
-        if is_trusting { run.pace.ahead } else { 0 }
-    }
-
-    /// Makes the list of free workers anew, after what they may hold has changed.
-    pub fn recount_free(&mut self) {
-        let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
-        self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
+    fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
+        if self.is_trusting && worker.setbacks.is_none() { run.pace.ahead } else { 0 }
     }
 }

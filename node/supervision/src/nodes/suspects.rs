@@ -1,7 +1,7 @@
 //! Finds children that take their nodes down. See `docs/failover.md#children-that-take-nodes-down`.
 //!
 //! ```text
-//!   five losses in a row ──► suspect ── a pause, then a trial ──► lost alone on two nodes ──► quarantined
+//!   six losses in a row  ──► suspect ── a pause, then a trial ──► lost alone on two nodes ──► quarantined
 //!                               └── outlives its earlier runs, or ends in another way ──► cleared
 //! ```
 

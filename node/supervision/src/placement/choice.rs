@@ -22,27 +22,39 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let cluster = view.cluster;
     let Some(process) = cluster.process(path) else { return Err("it is no process".into()) };
     let colocation = LazyCell::new(|| colocation(view, path)); // Where no node has room, none needs to be asked about others.
-    let fits = nodes_that_fit(cluster, process, |name, node| {
-        is_its_node(path, process, name) && colocation.as_ref().is_none_or(|together| together.fits(name, node))
-    });
-    let Some(fits) = fits else {
+    let fits = |&(name, node): &(&NodeName, &Node)| {
+        is_its_node(path, process, name)
+            && takes(node, process)
+            && colocation.as_ref().is_none_or(|together| together.fits(name, node))
+    };
+    let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
+    let mut nodes: Vec<_> = nodes.skip_while(|node| !fits(node)).collect();
+    if nodes.is_empty() {
         if let Some((name, node)) =
             cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
         {
             return Err(format!("its node {name} {}", obstacle(node, process).unwrap_or_default()));
         }
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
-    };
-    let fits = best_for_trial(cluster, path, process, fits);
-    let crowds = crowds(cluster, path, &process.spec, &fits);
+    }
+    if cluster.suspicion(path).is_some() {
+        nodes = best_for_trial(cluster, path, process, nodes.into_iter().filter(fits).collect());
+    }
+    let crowds = crowds(cluster, path, &process.spec, &nodes);
     // Where a node is chosen for all of a group, the wishes of all count.
     let all = match &*colocation {
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
         Some(_) | None => &[process],
     };
-    let ranked =
-        fits.into_iter().zip(crowds).min_by_key(|((name, node), crowd)| rank(cluster, name, node, all, *crowd));
-    let chosen = ranked.and_then(|((name, node), _)| Some((name.clone(), node.current?)));
+    let mut best = None;
+    for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
+        let rank = rank(cluster, name, node, all, crowd);
+        // Comparing labels costs more than ranking, and few nodes are better than all before them.
+        if best.is_none_or(|(best, _, _)| rank < best) && fits(&(name, node)) {
+            best = Some((rank, name, node));
+        }
+    }
+    let chosen = best.and_then(|(_, name, node)| Some((name.clone(), node.current?)));
     chosen.ok_or_else(|| "no node is up".into())
 }
 

@@ -101,8 +101,18 @@ impl Cluster {
         let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
         let Spread { workers, worker_counts, .. } = &self.index.spread;
         let own = workers.get(path);
-        let count = |name: &NodeName| worker_counts.get(&(pool.clone(), name.clone())).copied().unwrap_or(0);
-        nodes.iter().map(|(name, _)| count(name) - u32::from(own == Some(*name))).collect()
+        let mut found = Vec::with_capacity(nodes.len());
+        // The nodes are mostly in order, and one pass over the counts is much cheaper than a search for each.
+        for sorted in nodes.chunk_by(|(one, _), (next, _)| one < next) {
+            let [first, last] = [0, sorted.len() - 1].map(|at| (pool.clone(), sorted[at].0.clone()));
+            let mut counts = worker_counts.range(first..=last).map(|((_, node), count)| (node, *count)).peekable();
+            for (name, _) in sorted {
+                while counts.next_if(|(node, _)| node < name).is_some() {}
+                let count = counts.next_if(|(node, _)| node == name).map_or(0, |(_, count)| count);
+                found.push(count - u32::from(own == Some(*name)));
+            }
+        }
+        found
     }
 
     /// The runs that are to move to a node and have no reservation there yet.
