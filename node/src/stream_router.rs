@@ -63,20 +63,20 @@ impl StreamHandlers {
         match stream.channel {
             Channel::Client => self.api.clone().serve_client(stream).await,
             Channel::Page => Box::pin(self.dashboard.serve_stream(stream)).await,
-            Channel::Peer if self.api.knows(&stream.peer.name) => self.api.clone().serve_peer(stream).await,
+            Channel::Peer if self.api.knows(&stream.peer.name) => Box::pin(self.api.clone().serve_peer(stream)).await,
             Channel::Peer => {
                 tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter");
             }
             Channel::Session | Channel::Lease | Channel::Mail => {
                 if let Some((control, keeper)) = self.sessions.clone() {
-                    sessions::serve(stream, control, keeper, self.stop.clone()).await;
+                    Box::pin(sessions::serve(stream, control, keeper, self.stop.clone())).await;
                 }
             }
             // Only voters forward.
             Channel::Forward => {}
             Channel::RaftAppend | Channel::RaftCall => {
                 if let Some(service) = &self.service {
-                    serve_raft(service, stream).await;
+                    Box::pin(serve_raft(service, stream)).await;
                 }
             }
         }

@@ -419,7 +419,7 @@ impl Client {
         };
         // Whoever has an answer already waits less for another.
         let limit = if asked.is_empty() { self.dial_limit } else { self.dial_limit.min(SECOND_DIAL) };
-        let (index, connection) = self.race(first, until.min(Instant::now() + limit), asked).await?;
+        let (index, connection) = Box::pin(self.race(first, until.min(Instant::now() + limit), asked)).await?;
         lock(&self.kept).connection = Some((index, connection.clone()));
         Ok((index, connection))
     }

@@ -128,9 +128,11 @@ impl Api {
 
     pub(super) async fn answer_once(&self, call: Call) -> Result<Answered, Rejection> {
         match call {
-            Call::Task(call) if call.node == self.own => self.task_call_here(call).await.map(Answered::Reply),
+            Call::Task(call) if call.node == self.own => Box::pin(self.task_call_here(call)).await.map(Answered::Reply),
             call if self.relays() => Box::pin(self.relay(call)).await,
-            Call::Read { query, freshness } => self.read_within_limits(query, freshness).await.map(Answered::Encoded),
+            Call::Read { query, freshness } => {
+                Box::pin(self.read_within_limits(query, freshness)).await.map(Answered::Encoded)
+            }
             call => self.answer_here(call).await.map(Answered::Reply),
         }
     }
@@ -179,17 +181,19 @@ impl Api {
     }
 
     /// Answers a call that has one answer, on a node that holds the state.
+    ///
+    /// Each layer of a call copies its future, so all that a plain write does not need is boxed.
     pub(super) async fn answer_here(&self, call: Call) -> Answer {
         match call {
             Call::Write(write) => self.write(write).await,
             Call::Writes(writes) => self.write_each(writes).await,
-            Call::Read { query, freshness } => self.read(query, freshness).await,
-            Call::Kill { path, signal } => self.kill(path, Some(signal)).await,
-            Call::Reload(path) => self.kill(path, None).await,
+            Call::Read { query, freshness } => Box::pin(self.read(query, freshness)).await,
+            Call::Kill { path, signal } => Box::pin(self.kill(path, Some(signal))).await,
+            Call::Reload(path) => Box::pin(self.kill(path, None)).await,
             Call::Files(call) => Box::pin(self.file_call(call)).await,
             Call::Task(call) => Box::pin(self.task_call(call)).await,
-            Call::Transfer { .. } | Call::Members(_) => self.operate(call).await,
-            Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
+            Call::Transfer { .. } | Call::Members(_) => Box::pin(self.operate(call)).await,
+            Call::Upgrade { node, restart, force } => Box::pin(self.upgrade(node, restart, force)).await,
             Call::Certificate { node, new } => Box::pin(self.certificate(node, new)).await,
             Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))

@@ -102,7 +102,7 @@ impl Api {
             let tried = match &now.leader {
                 _ if now.leads => self.act_proven(control, call, end).await,
                 Some(leader) if leader.name == self.own => Tried::NotDone("this node is about to lead".into()),
-                Some(leader) => self.ask(control, leader, call, end).await,
+                Some(leader) => Box::pin(self.ask(control, leader, call, end)).await,
                 None => Tried::NotDone(last_seen.clone()),
             };
             if matches!(tried, Tried::Lost(_) | Tried::Answered(Err(Rejection::Unknown))) {
@@ -180,9 +180,9 @@ impl Api {
     async fn act(&self, control: &Control, call: Call) -> Led {
         match call {
             Call::Write(write) => self.write_here(control, write).await,
-            Call::Read { query, .. } => self.read_here(control, query).await,
-            Call::Transfer { to } => Led::Answered(self.transfer_here(control, to).await),
-            Call::Members(change) => self.change_members_here(control, change).await,
+            Call::Read { query, .. } => Box::pin(self.read_here(control, query)).await,
+            Call::Transfer { to } => Led::Answered(Box::pin(self.transfer_here(control, to)).await),
+            Call::Members(change) => Box::pin(self.change_members_here(control, change)).await,
             // Each is asked for by itself.
             Call::Writes(_) => Led::NotLeader,
             Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => Led::NotLeader,

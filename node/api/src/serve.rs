@@ -46,7 +46,9 @@ impl Api {
                 None => deliver(body, stream).await,
             },
             Ok(Answered::Relayed(relayed)) => deliver_relayed(relayed, stream).await,
-            Ok(Answered::Items(items)) => pool.run(ItemDelivery { stream, is_complete: false }.send(items)).await,
+            Ok(Answered::Items(items)) => {
+                Box::pin(pool.run(ItemDelivery { stream, is_complete: false }.send(items))).await
+            }
             Err(refusal) if is_stream => {
                 _ = stream.writer.send(&Item::Failed(readable(refusal, &stream))).await;
                 stream.writer.finish();

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Answer, Call, Change, Freshness, Reply, Write};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::time::Instant;
@@ -25,17 +26,25 @@ impl Api {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
     pub(super) async fn write(&self, mut write: Write) -> Answer {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
-        versions::admit(control, &write.change).await?;
-        self.admit_files(control, &write.change).await?;
-        if let Change::Restore(step) = &write.change
-            && let RestoreAction::Tree(tree, TreeStep::Finish { .. }) = &step.action
-        {
-            Box::pin(self.admit_restored_tree(control, tree)).await?;
+        if !matches!(write.change.operation(), Operation::Send { .. }) || !versions::is_plain(control, &write.change) {
+            Box::pin(self.admit(control, &write.change)).await?;
         }
         let sending = self.traces.send(&mut write);
         let answer = self.to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT).await.into_answer();
         self.traces.sent(sending, &answer);
         answer
+    }
+
+    /// Checks that the cluster has the versions and the files that a change needs.
+    async fn admit(&self, control: &Control, change: &Change) -> Result<(), Rejection> {
+        versions::admit(control, change).await?;
+        self.admit_files(control, change).await?;
+        if let Change::Restore(step) = change
+            && let RestoreAction::Tree(tree, TreeStep::Finish { .. }) = &step.action
+        {
+            Box::pin(self.admit_restored_tree(control, tree)).await?;
+        }
+        Ok(())
     }
 
     /// Makes the checks of an apply for the spec that the earlier steps of a restore have brought.

@@ -31,9 +31,9 @@ use crate::messages::{Reporter, RunReport};
 use crate::traces::Handling;
 
 /// Bytes that are read at once.
-const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 32 << 10;
 /// Reads before anything else has its turn: more than a socket holds.
-const READS_AT_ONCE: usize = 16;
+const READS_AT_ONCE: usize = 32;
 /// What was written before the tree of a run was gone is read within this. Only a process outside the tree that was given the
 /// socket can hold it open longer.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
@@ -189,12 +189,13 @@ impl WorkerTask {
 
     /// Reads what is there.
     fn read(&mut self) {
+        let mut bytes = Vec::with_capacity(READ_BYTES);
         for _ in 0..READS_AT_ONCE {
             let SocketState::Open(stream) = &self.connection else { return };
-            let mut bytes = [0; READ_BYTES];
-            match stream.try_read(&mut bytes) {
+            bytes.clear();
+            match stream.try_read_buf(&mut bytes) {
                 Ok(0) => return self.close(),
-                Ok(count) => self.hear(&bytes[..count]),
+                Ok(_) => self.hear(&bytes),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => return self.close(),
             }
