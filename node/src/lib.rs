@@ -35,6 +35,6 @@ pub use pando_node_consensus::{
 pub use pando_node_frontends::{http, services, switch, telemetry, web};
 pub use pando_node_guard as guard;
 pub use pando_node_host::{
-    builds, deadline, directory, disk, memory, peer, played, restart, threads, traces, transport, upgrade,
+    builds, deadline, directory, disk, memory, peer, played, restart, threads, traces, transport, trends, upgrade,
 };
 pub use pando_node_runner as runner;

@@ -142,6 +142,7 @@ fn serve_sessions(
     let Resources { config, stop, .. } = resources;
     let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
     tasks.spawn(lease_task.run());
+    tasks.spawn_on(until_stopped(stop, control.clone().signal_node_changes()), &Pool::Work.handle());
     tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());
     (control, handle)
 }

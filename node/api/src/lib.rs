@@ -74,7 +74,7 @@ pub use self::items::ItemStream;
 pub use self::long_reads::LongReads;
 pub use self::node_socket::NodeSocket;
 pub use self::permissions::may_open;
-pub use self::trends::Trends;
+pub use self::trends::{SampleTimer, Trends};
 use crate::control::Control;
 use crate::directory::Directory;
 use crate::freshness::FreshnessTracker;

@@ -9,6 +9,7 @@ mod machine;
 mod state;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -27,9 +28,9 @@ use crate::threads::Pool;
 
 /// A node reports only so many of its children, because the sample shares a connection with its session.
 const MOST_CHILDREN: usize = 200;
-/// Nodes measure this long after a slot has begun, and voters complete the slot at [`STATE_AT`]. A sample thus lands
-/// in its slot even if the clocks differ by a few seconds.
-const NODES_AT: u64 = 5_000;
+/// Each node measures at its own time in this part of a slot, so that a thousand samples do not arrive at once. Voters
+/// complete the slot at [`STATE_AT`]. A sample thus lands in its slot even if the clocks differ by a few seconds.
+const NODES_AT: Range<u64> = 3_000..7_000;
 const STATE_AT: u64 = 10_000;
 const SEND_LIMIT: Duration = Duration::from_secs(4);
 const COPY_LIMIT: Duration = Duration::from_secs(30);
@@ -61,10 +62,10 @@ impl Api {
     async fn sample_node(&self, connections: impl Fn() -> Vec<(Path, u64)>) {
         let (mut machine, mut measured) = (MachineMeter::default(), Instant::now());
         let mut cpu_before = BTreeMap::<Incarnation, u64>::new();
-        let mut values = Vec::new();
+        let (mut values, timer) = (Vec::new(), SampleTimer::at_random());
         (_, machine) = Pool::Read.blocking(move || (machine.read(), machine)).await;
         loop {
-            until_next(NODES_AT).await;
+            timer.next().await;
             let of_machine;
             (of_machine, machine) = Pool::Read.blocking(move || (machine.read(), machine)).await;
             values.extend(of_machine.into_iter().map(|(metric, value)| (metric, None, value)));
@@ -131,6 +132,22 @@ impl Api {
                 Pool::Read.blocking(move || trends.read().fill_from(record)).await;
             }
         }
+    }
+}
+
+/// The times at which one node takes its samples.
+#[derive(Debug)]
+pub struct SampleTimer(u64);
+
+impl SampleTimer {
+    /// Chooses the times.
+    pub fn at_random() -> Self {
+        Self(rand::random_range(NODES_AT))
+    }
+
+    /// Sleeps until the next of them.
+    pub async fn next(&self) {
+        until_next(self.0).await;
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The raft room answers it; nobody else names openraft's Raft. A node that is an agent has none.
 
+mod node_changes;
 mod published;
 
 use std::fmt;
@@ -19,6 +20,7 @@ use pando_supervision::{Cluster, Command, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+pub use self::node_changes::NodeChanges;
 pub use self::published::{EVENT_BACKLOG, EventFeed, Published};
 use crate::builds::Builds;
 use crate::instruments::Instruments;
@@ -55,6 +57,8 @@ pub struct Control {
     pub published: watch::Receiver<Published>,
     /// Who leads, as this node knows it.
     pub leadership: watch::Receiver<Leadership>,
+    /// Signals the changes of the state that concern one node.
+    pub node_changes: NodeChanges,
     /// What happens.
     pub events: EventFeed,
     /// How long this voter's own work takes.
@@ -211,6 +215,8 @@ impl fmt::Debug for IsFollowed {
 pub enum Urgency {
     /// By the next regular heartbeat round, which serves all who wait: for beats. Entries of this leader may not be applied yet.
     Regular,
+    /// Like [`Self::Regular`], but by a round of its own: for the beats of a large cluster.
+    Prompt,
     /// By a round of its own, now: for reads.
     Now,
     /// By what a majority answered of late, or else by a round of its own: for writes. They need no proof to be right, only one
@@ -364,6 +370,7 @@ impl Control {
             changes,
             published,
             leadership: ends.leadership.subscribe(),
+            node_changes: NodeChanges::default(),
             events,
             instruments,
             on_disk: ends.on_disk.subscribe(),

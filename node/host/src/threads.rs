@@ -10,6 +10,8 @@
 //! | `pando-read` | +3 | large reports and metrics |
 //! | `pando-storage` | as started | all calls of the Raft log's library |
 //! | `pando-disk` | +2 | other file operations: see [`DiskThreads`] |
+//! | `pando-logs` | +2 | writes the output of children |
+//! | `pando-stderr` | as started | writes the node's own log |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
 //! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread that loses the

@@ -137,7 +137,9 @@ struct HeldSession {
     /// the lease ended first, the cluster would assume that the run never started, and would replace it.
     is_known: bool,
     leader: Option<NodeName>,
-    /// If the newest answered beat is older than this, the leader may have changed.
+    /// When the last answer that renewed the lease has arrived.
+    renewed_at: Option<BootTime>,
+    /// If no answer arrives for this long, the leader may have changed.
     patience: Duration,
     /// The last [`RunnerWord::Holds`] that was sent to all voters.
     said: Option<RunnerWord>,
@@ -156,6 +158,7 @@ impl HeldSession {
             newest: None,
             is_known: false,
             leader: None,
+            renewed_at: None,
             patience: (pace.beat * UNANSWERED).min(pace.lease / 4),
             said: None,
             leaving: None,

@@ -306,6 +306,7 @@ impl Links {
                 heard: self.heard.clone(),
                 unacknowledged,
                 silence: Notify::new(),
+                beats: Notify::new(),
             };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
@@ -331,6 +332,8 @@ struct VoterLink {
     unacknowledged: Arc<AtomicU32>,
     /// Signals that beats are no longer acknowledged.
     silence: Notify,
+    /// Signals that a beat was sent to this voter.
+    beats: Notify,
 }
 
 impl VoterLink {

@@ -76,7 +76,7 @@ impl Tuning {
         }
     }
 
-    fn transport(&self, search: PacketSearch, stream_window: u32) -> Arc<TransportConfig> {
+    fn transport(&self, search: PacketSearch, stream_window: u32) -> TransportConfig {
         let mut config = TransportConfig::default();
         // Only a time beyond 2^62 ms is refused, and no profile comes near; then the idle time-out is off.
         config.max_idle_timeout(self.idle.try_into().ok());
@@ -98,14 +98,14 @@ impl Tuning {
         }
         config.mtu_discovery_config(Some(discovery));
         config.enable_segmentation_offload(self.segmentation_offload);
-        Arc::new(config)
+        config
     }
 }
 
 /// How a connection finds the largest packet that it can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PacketSearch {
-    /// It halves the range about nine times. If the large probes arrive, they cost a short command more than its handshake.
+    /// It halves the range about nine times. If the large probes arrive, they cost more than the handshake.
     Full,
     /// It tries [`LARGEST_PACKET`], and otherwise keeps [`SMALLEST_PACKET`].
     Brief,
@@ -173,13 +173,18 @@ pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
 
 /// Works like [`dial_as`], and states a purpose to each node that is dialled.
 pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
-    dial_with(purpose, PacketSearch::Full, endpoint, identity, tuning);
+    let search = if purpose == Purpose::Session { PacketSearch::Brief } else { PacketSearch::Full };
+    dial_with(purpose, search, endpoint, identity, tuning);
 }
 
 fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let mut client = quinn::ClientConfig::new(identity.configurations().quic_client.clone());
-    client
-        .transport_config(tuning.transport(search, if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW }));
+    let mut transport = tuning.transport(search, if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW });
+    if purpose == Purpose::Session {
+        // A voter opens no stream here, and quinn prepares each allowed one at every try to dial.
+        transport.max_concurrent_bidi_streams(0u32.into());
+    }
+    client.transport_config(Arc::new(transport));
     client.initial_dst_cid_provider(Arc::new(move || purpose.connection_id()));
     endpoint.set_default_client_config(client);
 }
@@ -190,7 +195,8 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
 /// The first packet of the caller is refused.
 pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
     let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
-    if is_local && Purpose::of(&incoming) == Some(Purpose::Requests) {
+    let purpose = Purpose::of(&incoming);
+    if purpose == Some(Purpose::Session) || (is_local && purpose == Some(Purpose::Requests)) {
         return incoming.accept_with(Arc::new(server_config(PacketSearch::Brief, identity, tuning)));
     }
     incoming.accept()
@@ -198,7 +204,7 @@ pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Resul
 
 fn server_config(search: PacketSearch, identity: &Identity, tuning: &Tuning) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(identity.configurations().quic_server.clone());
-    server.transport_config(tuning.transport(search, STREAM_WINDOW));
+    server.transport_config(Arc::new(tuning.transport(search, STREAM_WINDOW)));
     server.max_incoming(MAX_INCOMING);
     server
 }

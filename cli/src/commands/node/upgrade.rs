@@ -22,6 +22,9 @@ use crate::output::emit;
 use crate::waiting::{WaitLimit, WaitProgress};
 use crate::{human, moving, stderr, waiting};
 
+/// A voter accepts the connections of the nodes in turn. It needs all of them before the next upgrade makes it lead.
+const RECONNECT_PER_NODE: Duration = Duration::from_millis(10);
+
 /// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
 ///
 /// Install the new package or replace pando-node first. The command checks the new program, moves the workers of
@@ -80,6 +83,9 @@ impl UpgradeCommand {
         let mut goal = None;
         let look = async || look_at_return(connection, node, session, installed.as_ref(), &mut goal).await;
         waiting::until(&format!("{node} to return"), started, self.timeout, look).await?;
+        if cluster.voters.iter().any(|voter| voter.name == *node) {
+            tokio::time::sleep(RECONNECT_PER_NODE * cluster.builds.len() as u32).await;
+        }
         emit(&format!("{node} is up and has caught up\n"))?;
         let limit = WaitLimit(Some(self.timeout));
         for tree in &trees {

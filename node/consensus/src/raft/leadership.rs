@@ -189,14 +189,14 @@ fn report(before: &Leadership, now: &Leadership) {
 pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limit: Duration) {
     let mut waiting = Vec::new();
     while questions.recv_many(&mut waiting, QUESTIONS).await > 0 {
-        let (regular, now): (Vec<_>, Vec<_>) =
-            waiting.drain(..).partition(|question| question.urgency == Urgency::Regular);
-        for (urgency, questions) in [(Urgency::Regular, regular), (Urgency::Now, now)] {
+        let [regular, prompt] = [Urgency::Regular, Urgency::Prompt]
+            .map(|urgency| (urgency, waiting.extract_if(.., |question| question.urgency == urgency).collect()));
+        for (urgency, questions) in [regular, prompt, (Urgency::Now, std::mem::take(&mut waiting))] {
             if questions.is_empty() {
                 continue;
             }
             // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
-            let (raft, limit) = (raft.clone(), if urgency == Urgency::Regular { limit * 3 } else { limit });
+            let (raft, limit) = (raft.clone(), if urgency == Urgency::Now { limit } else { limit * 3 });
             drop(tokio::spawn(async move {
                 // Openraft's wait for the entries to be applied has no time limit of its own.
                 let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
@@ -262,7 +262,7 @@ async fn while_moving<T>(
 /// leader's connection close elect a successor before that lease ends.
 async fn is_proven(raft: &Raft, urgency: Urgency, limit: Duration) -> bool {
     let now = urgency == Urgency::Now;
-    let option = LinearizerOption::new(Some(Duration::ZERO), now).with_wait_timeout(limit);
+    let option = LinearizerOption::new(Some(Duration::ZERO), urgency != Urgency::Regular).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
         // A beat need not wait for the newest entries to be applied. It is enough that those of earlier leaders are.
         Ok(linearizer)

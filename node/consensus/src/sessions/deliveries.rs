@@ -28,7 +28,7 @@ pub async fn serve(
     say: mpsc::Sender<LeaderWord>,
     control: Control,
 ) {
-    let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
+    let (mut changes, mut leadership) = (control.node_changes.subscribe(&node), control.leadership.clone());
     let mut feed = DeliveryFeed { node, control, sent: None, told_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
         // Wait for room first, so that the deliveries that arrive meanwhile go into the same message.
@@ -45,7 +45,6 @@ pub async fn serve(
         if (feed.window..u64::MAX).contains(&feed.unsettled) {
             tokio::time::sleep(RECOUNT).await;
         }
-        let leads = feed.control.leads();
         tokio::select! {
             biased;
             message = messages.recv() => match message {
@@ -53,8 +52,7 @@ pub async fn serve(
                 None => return,
             },
             changed = leadership.changed() => if changed.is_err() { return },
-            // Only a leader sends. A node that begins to lead is woken by `leadership`.
-            changed = published.changed(), if leads => if changed.is_err() { return },
+            Ok(()) = changes.changed() => {}
         }
     }
 }

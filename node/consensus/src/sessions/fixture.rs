@@ -57,6 +57,7 @@ impl Plane {
         let (_, obituaries) = mpsc::channel(1);
         let (lease_task, handle) = LeaseTask::new(control.clone(), LEASE, obituaries, CancellationToken::new());
         drop(tokio::spawn(lease_task.run()));
+        drop(tokio::spawn(control.clone().signal_node_changes()));
         let plane = Self {
             control,
             lease_task: handle,

@@ -18,6 +18,11 @@ use crate::control::{Control, Urgency};
 
 /// The capacity of the task's queues. A beat that finds its queue full is dropped, and the runner soon sends another.
 const MESSAGES_WAITING: usize = 4_096;
+/// From this many nodes on, beats get rounds of heartbeats of their own. Their answers then leave before QUIC sends a
+/// separate acknowledgement, which it does after 25 ms. That saves more packets than the rounds cost.
+const MANY_NODES: usize = 200;
+/// The time between two such rounds.
+const PROVE_EVERY: Duration = Duration::from_millis(15);
 
 /// A handle to the lease task.
 #[derive(Debug, Clone)]
@@ -118,36 +123,49 @@ impl LeaseTask {
         let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
         let mut waiting: Vec<ReceivedBeat> = Vec::new();
-        let mut is_proving = false;
+        let (mut is_proving, mut is_alone) = (false, leadership.borrow().without_since.is_some());
+        let mut prove_at = Instant::now();
+        // No lease ends before this time. A search after each beat would take time with the square of the nodes.
+        let mut search_at = Instant::now();
         loop {
             let now = Instant::now();
             leases.look(now);
-            // This leader has lost its majority, so the runners may not be to blame for their silence. An end that it
-            // proposed now would be committed just when they come back.
-            if leadership.borrow().without_since.is_some() {
-                leases.count_afresh(now);
-            }
             if agree_at <= now {
                 agree_at = now + leases.longest_gap();
                 leases.agree(now, self.sessions());
             }
-            for key in leases.overdue(now) {
-                // A beat that was answered now would let the node run on while the cluster replaces its children.
-                assert!(!leases.may_answer(&key, Duration::ZERO), "a session that is being ended still has a lease");
-                self.end_session(round, key, ends.clone());
+            if search_at <= now {
+                // This leader has lost its majority, so the runners may not be to blame for their silence. An end that
+                // it proposed now would be committed just when they come back.
+                if leadership.borrow().without_since.is_some() {
+                    leases.count_afresh(now);
+                }
+                for key in leases.overdue(now) {
+                    // A beat that was answered now would let the node run on while the cluster replaces its children.
+                    assert!(
+                        !leases.may_answer(&key, Duration::ZERO),
+                        "a session that is being ended still has a lease"
+                    );
+                    self.end_session(round, key, ends.clone());
+                }
+                search_at = leases.next_end().map_or(agree_at, |end| end.min(agree_at));
             }
-            if !is_proving && !waiting.is_empty() {
-                is_proving = true;
-                self.prove(std::mem::take(&mut waiting), proofs.clone());
+            if !is_proving && !waiting.is_empty() && prove_at <= now {
+                let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
+                let urgency = if is_large { Urgency::Prompt } else { Urgency::Regular };
+                (is_proving, prove_at) = (true, if is_large { now + PROVE_EVERY } else { now });
+                self.prove(urgency, std::mem::take(&mut waiting), proofs.clone());
             }
-            let look_at = now + leases.longest_gap();
-            let wake = leases.next_end().map_or(look_at, |end| end.min(look_at));
+            let wake = if is_proving || waiting.is_empty() { search_at } else { search_at.min(prove_at) };
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
                 changed = leadership.changed() => {
                     let led = leadership.borrow_and_update();
                     if changed.is_err() || !led.leads || led.round != round { return }
+                    if std::mem::replace(&mut is_alone, led.without_since.is_some()) {
+                        leases.count_afresh(Instant::now());
+                    }
                 }
                 Some((beats, is_proven)) = proven.recv() => {
                     is_proving = false;
@@ -156,6 +174,7 @@ impl LeaseTask {
                 }
                 Some((key, is_over)) = ended.recv() => {
                     if is_over { leases.over(&key) } else { leases.not_ended(Instant::now(), &key) }
+                    search_at = now;
                 }
                 Some((obituary, reply)) = self.obituaries.recv() => self.record(obituary, reply, ends.clone()),
                 message = self.messages.recv() => match message {
@@ -181,10 +200,10 @@ impl LeaseTask {
         nodes.iter().flat_map(of).collect()
     }
 
-    fn prove(&self, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
+    fn prove(&self, urgency: Urgency, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
         let (control, limit) = (self.control.clone(), self.lease);
         drop(tokio::spawn(async move {
-            let is_proven = tokio::time::timeout(limit, control.prove(Urgency::Regular)).await.unwrap_or(false);
+            let is_proven = tokio::time::timeout(limit, control.prove(urgency)).await.unwrap_or(false);
             _ = done.send((beats, is_proven)).await;
         }));
     }

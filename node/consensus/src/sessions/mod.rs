@@ -20,6 +20,7 @@ pub mod fixture;
 mod lease_task;
 mod leases;
 mod rivals;
+mod route_feed;
 mod sent;
 pub mod stream;
 

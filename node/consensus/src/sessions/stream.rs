@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::lease_task::LeaseTaskHandle;
 use super::rivals::{self, Rival};
+use super::route_feed::RouteFeed;
 use super::sent::SentAssignments;
 use super::{beats, deliveries};
 use crate::control::{Control, NotProposed, Urgency, members_of};
@@ -65,7 +66,7 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
         match channel {
             Channel::Lease => beats::serve(node, messages, say, control, lease_task).await,
             Channel::Mail => deliveries::serve(node, messages, say, control).await,
-            _ => serve_session(node, purpose == Some(Purpose::Cluster), messages, say, control, lease_task).await,
+            _ => serve_session(node, purpose.is_some_and(Purpose::is_urgent), messages, say, control, lease_task).await,
         }
     };
     tokio::select! {
@@ -137,6 +138,7 @@ pub async fn serve_session(
 ) {
     let handler = SessionStream {
         node,
+        routes: RouteFeed::new(control.routes.subscribe()),
         control,
         lease_task,
         say,
@@ -144,7 +146,6 @@ pub async fn serve_session(
         takes_changes,
         sent: None,
         sent_members: None,
-        sent_routes: 0,
         rules: None,
         enforces: None,
         recorded: None,
@@ -170,8 +171,7 @@ struct SessionStream {
     sent: Option<SentAssignments>,
     /// The leadership in which the list of members was last sent, and the log index of that list.
     sent_members: Option<(u64, u64)>,
-    /// The log index of the routes that were last sent.
-    sent_routes: u64,
+    routes: RouteFeed,
     /// The version of the rules that the runner knows, once it has said so.
     rules: Option<u32>,
     /// The limits that the runner can enforce.
@@ -234,11 +234,10 @@ enum ProposedMessage {
 
 impl SessionStream {
     async fn run(mut self, mut messages: mpsc::Receiver<RunnerWord>) {
-        let mut published = self.control.published.clone();
+        let mut changes = self.control.node_changes.subscribe(&self.node);
         let mut leadership = self.control.leadership.clone();
-        let mut routes = self.control.routes.subscribe();
         loop {
-            let leads = self.control.leads();
+            let sends_routes = self.sends_routes();
             let answers: [Option<LeaderWord>; 2] = tokio::select! {
                 biased;
                 outcome = next_outcome(&mut self.under_way) => self.outcome(outcome).await,
@@ -254,9 +253,8 @@ impl SessionStream {
                     Some(message) => [self.message(message).await, self.tell()],
                     None => return,
                 },
-                // Only a leader sends. A node that begins to lead is woken by `leadership`.
-                changed = published.changed(), if leads => if changed.is_ok() { [self.tell(), None] } else { return },
-                _ = routes.changed() => [None, None],
+                Ok(()) = changes.changed() => [self.tell(), None],
+                () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
             let members = self.tell_members();
@@ -490,13 +488,14 @@ impl SessionStream {
             .next(&self.node, &cluster, index)
     }
 
-    /// The routes of the services, if they are new and the runner can read them.
+    /// Whether this node leads, and the runner can read routes.
+    fn sends_routes(&self) -> bool {
+        self.rules >= Some(SERVICES.since) && self.control.leads()
+    }
+
+    /// The routes of the services, if the runner should get them now.
     fn tell_routes(&mut self) -> Option<LeaderWord> {
-        let routes = self.control.routes.borrow().clone();
-        if routes.index <= self.sent_routes || self.rules? < SERVICES.since || !self.control.leads() {
-            return None;
-        }
-        self.sent_routes = routes.index;
+        let routes = self.sends_routes().then(|| self.routes.take())??;
         Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
             true => LeaderWord::Routing(routes),
             false => LeaderWord::Routes(routes.without_terms().into()),

@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use quinn::Incoming;
+use tokio::time::Instant;
 
 /// From this many handshakes on, a caller must first show that it receives packets at its address. That costs one round trip.
 const UNPROVEN: usize = 128;
@@ -12,6 +14,10 @@ const UNPROVEN: usize = 128;
 const PER_ADDRESS: usize = 256;
 /// All addresses together may have this many.
 const MOST: usize = 1_024;
+/// A handshake takes about a third of this time.
+const SESSION_EVERY: Duration = Duration::from_millis(3);
+/// Half of the shortest time that a runner allows for a dial.
+const LONGEST_WAIT: Duration = Duration::from_millis(300);
 
 /// Counts the handshakes that are under way, by address.
 #[derive(Clone, Default)]
@@ -60,9 +66,34 @@ impl Drop for Handshake {
     }
 }
 
+/// Spaces out the handshakes of sessions. They run on the thread of Raft and the beats, and all runners dial a voter
+/// that has just started.
+#[derive(Default)]
+pub(super) struct SessionTurns {
+    next: Option<Instant>,
+}
+
+impl SessionTurns {
+    /// How long a handshake must wait. It is `None` if the caller would give up before its handshake has ended.
+    pub(super) fn take(&mut self, now: Instant) -> Option<Duration> {
+        let turn = self.next.map_or(now, |next| next.max(now));
+        let wait = Some(turn - now).filter(|wait| *wait < LONGEST_WAIT)?;
+        self.next = Some(turn + SESSION_EVERY);
+        Some(wait)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crowd_of_runners_gets_turns_and_the_rest_must_try_again() {
+        let (mut turns, now) = (SessionTurns::default(), Instant::now());
+        let waits: Vec<_> = (0..1_000).filter_map(|_| turns.take(now)).collect();
+        assert_eq!(waits, (0..100).map(|turn| SESSION_EVERY * turn).collect::<Vec<_>>());
+        assert_eq!(turns.take(now + LONGEST_WAIT), Some(Duration::ZERO));
+    }
 
     #[test]
     fn slow_handshakes_are_limited_and_one_host_cannot_take_all_of_them() {

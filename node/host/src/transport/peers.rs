@@ -58,7 +58,8 @@ pub enum Lane {
 impl Lane {
     fn purpose(self) -> Purpose {
         match self {
-            Self::Raft | Self::Session | Self::Forwarded => Purpose::Cluster,
+            Self::Raft | Self::Forwarded => Purpose::Cluster,
+            Self::Session => Purpose::Session,
             Self::Heartbeat => Purpose::Heartbeats,
             Self::Call | Self::Probe => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,

@@ -16,7 +16,7 @@ use pando_protocol::message::Channel;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
@@ -24,7 +24,7 @@ use tracing::{Instrument, debug, debug_span, info};
 use super::Credentials;
 use super::affiliation::Meeting;
 use super::greeting::{self, Stated};
-use super::handshakes::{Handshake, Handshakes};
+use super::handshakes::{Handshake, Handshakes, SessionTurns};
 use crate::threads::Pool;
 
 /// A stream that a peer opened, after its channel byte.
@@ -71,7 +71,7 @@ pub async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let server = Server { credentials, tuning, streams, stop: stop.clone(), tasks: tasks.clone() };
-    let handshakes = Handshakes::default();
+    let (handshakes, mut turns) = (Handshakes::default(), SessionTurns::default());
     loop {
         let incoming = tokio::select! {
             biased;
@@ -80,11 +80,18 @@ pub async fn serve(
         };
         let Some(incoming) = incoming else { break };
         let Some((incoming, counted)) = handshakes.admit(incoming) else { continue };
+        let purpose = Purpose::of(&incoming);
+        let wait = if purpose == Some(Purpose::Session) { turns.take(Instant::now()) } else { Some(Duration::ZERO) };
+        let Some(wait) = wait else {
+            // QUIC repeats the packet. After a refusal, the runner would look for a detour at once.
+            incoming.ignore();
+            continue;
+        };
         let span = debug_span!("connection", peer = %incoming.remote_address());
         // Quinn drives a connection on the runtime that accepts it.
-        let is_urgent = Purpose::of(&incoming).is_some_and(Purpose::is_urgent);
+        let is_urgent = purpose.is_some_and(Purpose::is_urgent);
         let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
-        tasks.spawn_on(server.clone().connection(incoming, counted).instrument(span), &threads);
+        tasks.spawn_on(server.clone().connection(incoming, counted, wait).instrument(span), &threads);
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
     tasks.close();
@@ -112,7 +119,10 @@ struct Caller {
 }
 
 impl<S: Streams> Server<S> {
-    async fn connection(self, incoming: Incoming, counted: Handshake) {
+    async fn connection(self, incoming: Incoming, counted: Handshake, wait: Duration) {
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
         let (purpose, identity) = (Purpose::of(&incoming), self.credentials.now());
         let Some(connection) = handshake(incoming, &identity, &self.tuning).await else { return };
         drop(counted);

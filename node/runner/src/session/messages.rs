@@ -30,8 +30,11 @@ impl<P: Processes> Runner<P> {
                 let idle = self.voters.idle();
                 session.say_beat(&self.voters, now);
                 for (number, observation) in session.outbox.overdue(now, self.pace.beat) {
-                    let to =
-                        idle.iter().filter(|voter| session.is_for(&observation, voter)).cloned().collect::<Vec<_>>();
+                    let to = idle
+                        .iter()
+                        .filter(|voter| session.is_for(&observation, voter, now))
+                        .cloned()
+                        .collect::<Vec<_>>();
                     let message = RunnerWord::Observe { session: session.id, number, observation };
                     to.iter().for_each(|voter| self.voters.say_to(voter, &message));
                 }
@@ -96,6 +99,7 @@ impl<P: Processes> Runner<P> {
         match message {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if let Some(end) = session.lease.answered(number) {
+                    session.renewed_at = Some(self.processes.now());
                     self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
                     let call = self.guard.call(self.processes.now());
@@ -184,7 +188,7 @@ impl HeldSession {
     /// reported, and the result is then 0.
     ///
     /// While the leader answers, only it gets the observation. A new leader gets all unconfirmed ones as soon as it
-    /// shows itself. An observation that stays unconfirmed for two beats goes to all voters.
+    /// shows itself.
     pub(super) fn observe(&mut self, voters: &Voters, now: BootTime, observation: Observation) -> u64 {
         if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
             return 0;
@@ -218,7 +222,7 @@ impl HeldSession {
     }
 
     fn say_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
-        let leader = if is_large(&observation) { self.leader.as_ref() } else { self.leads(now) };
+        let leader = self.receiver(&observation, now);
         let message = RunnerWord::Observe { session: self.id, number, observation };
         match leader {
             Some(leader) => voters.say_to(leader, &message),
@@ -228,12 +232,21 @@ impl HeldSession {
 
     /// The leader. Returns `None` if it is unknown, or has been silent for so long that another voter may lead.
     fn leads(&self, now: BootTime) -> Option<&NodeName> {
-        self.leader.as_ref().filter(|_| self.lease.age(now) < self.patience)
+        // Late answers count until the lease is in danger. If all runners sent their beats to all voters because the
+        // leader is slow, an overload would feed itself.
+        let age = self.lease.age(now);
+        let silence = self.renewed_at.map_or(age, |at| now.since(at));
+        self.leader.as_ref().filter(|_| silence < self.patience && age < self.patience * 3)
     }
 
-    /// Whether to repeat an observation to this voter. Large ones go only to the leader, if that is known.
-    fn is_for(&self, observation: &Observation, voter: &NodeName) -> bool {
-        !is_large(observation) || self.leader.as_ref().is_none_or(|leader| leader == voter)
+    /// The only voter that should get an observation. Large ones go to the last known leader even if it is silent.
+    fn receiver(&self, observation: &Observation, now: BootTime) -> Option<&NodeName> {
+        if is_large(observation) { self.leader.as_ref() } else { self.leads(now) }
+    }
+
+    /// Whether to repeat an observation to this voter.
+    fn is_for(&self, observation: &Observation, voter: &NodeName, now: BootTime) -> bool {
+        self.receiver(observation, now).is_none_or(|leader| leader == voter)
     }
 
     /// The message that names the current session and its newest delivery.

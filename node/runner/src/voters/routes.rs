@@ -95,11 +95,12 @@ impl VoterLink {
         }
     }
 
-    /// Acknowledgements say nothing about the second hop of a detour. So this tries the whole way again and again, and
-    /// returns another detour if that opens first although it began later.
+    /// Acknowledgements say nothing about the second hop of a detour. So this tries the whole way after each beat, and
+    /// returns another detour if that opens first although it began later. A follower gets few beats, and thus few tries.
     async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
         loop {
             sleep(self.dial / 4).await;
+            self.beats.notified().await;
             let found = tokio::select! {
                 biased;
                 Ok(_) = self.open(route, Channel::Lease) => None,
@@ -115,6 +116,7 @@ impl VoterLink {
     pub(super) fn watch_beats(&self, connection: Connection) -> impl FnMut() {
         let (mut seen, mut since) = (0, Instant::now());
         move || {
+            self.beats.notify_one();
             let now = acknowledged_packets(&connection);
             if std::mem::replace(&mut seen, now) != now {
                 self.unacknowledged.store(0, Ordering::Relaxed);

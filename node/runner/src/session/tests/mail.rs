@@ -221,7 +221,7 @@ fn nobody_is_held_up_for_what_a_session_that_is_over_did_not_tell() {
 }
 
 #[test]
-fn observations_are_said_to_the_leader_alone_and_to_everybody_once_it_does_not_confirm_them_but_settlements() {
+fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_get_the_small_ones() {
     play(Guard::Works, async |world| {
         world.runs(&[1]).await;
         assert_eq!(beside(world), BTreeSet::new());
@@ -230,11 +230,30 @@ fn observations_are_said_to_the_leader_alone_and_to_everybody_once_it_does_not_c
         assert_eq!(numbers(world.pass(BEAT / 4).await), BTreeSet::from([1, 2]));
         assert_eq!(beside(world), BTreeSet::new());
         assert_eq!(numbers(world.pass(BEAT * 3).await), BTreeSet::from([1, 2]), "again, since nothing is confirmed");
+        assert_eq!(beside(world), BTreeSet::new());
+        world.answers = false;
+        world.pass(BEAT * 6).await;
         assert_eq!(beside(world), BTreeSet::from([2]), "the exit");
         let connected = Heard::Message("n8".parse().unwrap(), LeaderWord::Answer { session: FIRST, number: 1 });
         world.heard.send(connected).await.unwrap();
         world.pass(BEAT / 4).await;
         assert_eq!(beside(world), BTreeSet::from([1, 2]), "the next leader is told all at its first word");
+    });
+}
+
+#[test]
+fn a_leader_that_answers_late_remains_the_only_voter_that_gets_beats() {
+    play(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        let number = |message| if let RunnerWord::Beat { number, .. } = message { Some(number) } else { None };
+        tokio::time::sleep(BEAT * 3 + BEAT / 2).await;
+        beside(world);
+        for _ in 0..10 {
+            let oldest = std::iter::from_fn(|| world.messages.try_recv().ok()).find_map(number).unwrap();
+            world.tell(LeaderWord::Answer { session: FIRST, number: oldest }).await;
+            tokio::time::sleep(BEAT).await;
+        }
+        assert_eq!(std::iter::from_fn(|| world.beside.try_recv().ok()).find_map(number), None);
     });
 }
 

@@ -1,0 +1,86 @@
+//! Wakes the streams of a runner only if a log entry concerns its node. Otherwise each entry would cost the leader time
+//! for every node of the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use pando_protocol::ids::NodeName;
+use tokio::sync::watch;
+
+use super::Control;
+
+/// One signal for each node that has a stream to this voter. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct NodeChanges(Arc<Mutex<BTreeMap<NodeName, watch::Sender<()>>>>);
+
+impl NodeChanges {
+    /// While this voter leads, the receiver is woken after each change of this node or its sessions, of the version of
+    /// the rules, or of the members of Raft. Subscribe before you read the state.
+    pub fn subscribe(&self, node: &NodeName) -> watch::Receiver<()> {
+        let mut signals = self.signals();
+        if !signals.contains_key(node) {
+            signals.retain(|_, signal| !signal.is_closed());
+        }
+        signals.entry(node.clone()).or_default().subscribe()
+    }
+
+    fn signals(&self) -> MutexGuard<'_, BTreeMap<NodeName, watch::Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Control {
+    /// Sends the signals of [`NodeChanges`] until the control plane ends.
+    pub async fn signal_node_changes(mut self) {
+        let (mut last_nodes, mut last_common) = (OrdMap::new(), None);
+        while let Ok(round) = self.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
+            let (nodes, common) = {
+                let now = self.published.borrow_and_update();
+                (now.cluster.nodes.clone(), (round, now.cluster.head.rules, *now.membership.log_id()))
+            };
+            if last_common.replace(common) == Some(common) {
+                let signals = self.node_changes.signals();
+                let changed = last_nodes.diff(&nodes).map(|item| match item {
+                    DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. } => {
+                        name
+                    }
+                });
+                changed.filter_map(|name| signals.get(name)).for_each(|signal| signal.send_replace(()));
+            } else {
+                self.node_changes.signals().values().for_each(|signal| signal.send_replace(()));
+            }
+            last_nodes = nodes;
+            if self.published.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use pando_supervision::Command;
+
+    use crate::sessions::fixture::{Plane, node, request, simulated};
+
+    #[test]
+    fn an_entry_wakes_only_the_nodes_that_it_concerns() {
+        simulated(async {
+            let control = Plane::start().control;
+            let mut signals = [node(), "n2".parse().unwrap()].map(|name| control.node_changes.subscribe(&name));
+            let mut woken_by = async |command| {
+                control.propose(command).await.unwrap().unwrap();
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                signals.each_mut().map(|signal| signal.borrow_and_update().has_changed())
+            };
+            assert_eq!(woken_by(Command::Tick).await, [true, true], "a leadership has begun");
+            assert_eq!(woken_by(Command::Tick).await, [false, false]);
+            assert_eq!(woken_by(Command::GrantSession(request(1))).await, [true, false]);
+            assert_eq!(woken_by(Command::RaiseRules(2)).await, [true, true]);
+        });
+    }
+}

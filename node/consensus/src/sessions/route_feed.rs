@@ -1,0 +1,102 @@
+//! Decides when one runner gets the routes of the services.
+//!
+//! Every node gets the whole table, which names every node. With a thousand nodes, one change makes tens of megabytes.
+//! Beats and heartbeats must not wait behind these, so each stream waits for a random time and then takes the newest table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::service::RoutingTable;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::deadline::until;
+
+/// The time that the leader allows for sending one worker or node of the table to one node. That is about 20 MB/s.
+const PER_ITEM: Duration = Duration::from_micros(1);
+/// If all nodes together need less time than this, nobody waits.
+const AT_ONCE: Duration = Duration::from_millis(20);
+
+/// The routes for one stream.
+pub struct RouteFeed {
+    routes: watch::Receiver<Arc<RoutingTable>>,
+    /// The log index of the routes that were last taken.
+    taken: u64,
+    /// When the newer routes may be taken.
+    due: Option<Instant>,
+    /// When all other streams will have had a turn since the last one of this stream.
+    next_turn: Instant,
+}
+
+impl RouteFeed {
+    pub fn new(routes: watch::Receiver<Arc<RoutingTable>>) -> Self {
+        Self { routes, taken: 0, due: None, next_turn: Instant::now() }
+    }
+
+    /// Waits until [`Self::take`] should be called.
+    pub async fn ready(&mut self) {
+        tokio::select! {
+            biased;
+            () = until(self.due) => {}
+            Ok(()) = self.routes.changed(), if self.due.is_none() => {}
+        }
+    }
+
+    /// The routes, if they are new and it is the turn of this stream.
+    pub fn take(&mut self) -> Option<Arc<RoutingTable>> {
+        let routes = self.routes.borrow_and_update();
+        if routes.index <= self.taken {
+            return None;
+        }
+        let (now, round) = (Instant::now(), time_for_all(&routes));
+        let at_random = || if round.is_zero() { now } else { now + round.mul_f64(rand::random()) };
+        self.due.get_or_insert_with(|| if self.next_turn > now { self.next_turn } else { at_random() });
+        self.due.take_if(|due| *due <= now)?;
+        (self.taken, self.next_turn) = (routes.index, now + round);
+        Some(routes.clone())
+    }
+}
+
+fn time_for_all(routes: &RoutingTable) -> Duration {
+    let items = routes.nodes.len() + routes.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
+    let for_all = PER_ITEM * items as u32 * routes.nodes.len() as u32;
+    if for_all < AT_ONCE { Duration::ZERO } else { for_all }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use pando_protocol::service::{RouteNode, ServiceRoutes};
+
+    use super::*;
+    use crate::sessions::fixture::{node, simulated};
+
+    fn table(index: u64, nodes: usize) -> Arc<RoutingTable> {
+        let nodes = vec![RouteNode { name: node(), address: "n1:1".into(), losses: 0 }; nodes];
+        RoutingTable::new(ServiceRoutes { index, services: Vec::new(), nodes }).into()
+    }
+
+    #[test]
+    fn a_small_cluster_gets_its_routes_at_once_and_only_once() {
+        let mut feed = RouteFeed::new(watch::channel(table(1, 100)).1);
+        assert_eq!([feed.take(), feed.take()], [Some(table(1, 100)), None]);
+    }
+
+    #[test]
+    fn a_thousand_nodes_get_the_newest_routes_spread_over_a_second() {
+        simulated(async {
+            let (routes, began) = (watch::Sender::new(table(1, 1_000)), Instant::now());
+            let mut feeds: Vec<_> = (0..1_000).map(|_| RouteFeed::new(routes.subscribe())).collect();
+            feeds.retain_mut(|feed| feed.take().is_none());
+            routes.send_replace(table(2, 1_000));
+            let wait = async |mut feed: RouteFeed| {
+                feed.ready().await;
+                assert_eq!(feed.take().map(|routes| routes.index), Some(2));
+                began.elapsed().as_millis()
+            };
+            let waits = join_all(feeds.into_iter().map(wait)).await;
+            assert!(waits.iter().all(|wait| *wait <= 1_001));
+            assert!((350..650).contains(&waits.iter().filter(|wait| **wait < 500).count()));
+        });
+    }
+}
