@@ -1,10 +1,10 @@
 //! The benchmark: what Pando does beside what its peers do, on the same machine and in the same run.
 //!
 //! ```text
-//!   bin/bench ── arguments ──► subjects, each with rows ──► table, or JSON; and the table for docs/benchmarks.md
+//!   bin/bench ── arguments ──► subjects, each with rows ──► table, or JSON; and the table and the chart for docs/benchmarks.md
 //!                                 │
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
-//!                                 ├── size and load: overload, growth, terminal
+//!                                 ├── size and load: fleet, overload, growth, terminal
 //!                                 ├── services: addresses
 //!                                 ├── the log: commands, gaps
 //!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
@@ -22,14 +22,17 @@
 //! To add a row: name it in `rows`, and measure it in the subject that it belongs to; a new subject is one more file.
 
 mod addresses;
+mod agents;
 mod always;
 mod arguments;
 mod asking;
 mod busy;
+mod chart;
 mod commands;
 mod cost;
 mod dashboard;
 mod failover;
+mod fleet;
 mod gaps;
 mod growth;
 mod idle;
@@ -104,14 +107,14 @@ fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
     let runtime = Runtime::new().context("no runtime")?;
     let rows = if arguments.rows.is_empty() { Row::all().to_vec() } else { arguments.rows.clone() };
     let mut results = Results::new(rows, arguments.runs);
-    write_page(arguments, &results)?;
+    write_files(arguments, &results)?;
     for subject in Subject::ALL {
         if !results.rows().iter().any(|row| row.subject() == subject) {
             continue;
         }
         for run in 1..=arguments.runs {
             eprintln!("{subject:?}: run {run} of {}", arguments.runs);
-            let once = || runtime.block_on(measure_once(subject, Duration::from_secs(arguments.seconds)));
+            let once = || runtime.block_on(measure_once(subject, arguments));
             let ours = unless_it_panics(once);
             let ours = ours.unwrap_or_else(|why| Measured::fault(format!("run {run} broke off: {why}")));
             results.add(subject, None, &Ok(ours));
@@ -125,19 +128,24 @@ fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
                 results.add(subject, Some(*peer), &theirs);
             }
         }
-        if let Err(error) = write_page(arguments, &results) {
+        if let Err(error) = write_files(arguments, &results) {
             eprintln!("bench: {error:#}");
         }
     }
     Ok(results)
 }
 
-fn write_page(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
-    let Some(file) = &arguments.markdown else { return Ok(()) };
-    std::fs::write(file, page::page(results)).with_context(|| format!("cannot write {}", file.display()))
+fn write_files(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
+    for (file, text) in [(&arguments.markdown, page::page(results)), (&arguments.chart, chart::chart(results))] {
+        if let Some(file) = file {
+            std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        }
+    }
+    Ok(())
 }
 
-async fn measure_once(subject: Subject, time: Duration) -> Measured {
+async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
+    let time = Duration::from_secs(arguments.seconds);
     match subject {
         Subject::Commands => commands::run().await,
         Subject::Restart => restart::run().await,
@@ -148,6 +156,7 @@ async fn measure_once(subject: Subject, time: Duration) -> Measured {
         Subject::AlwaysFailing => always::run().await,
         Subject::Idle => idle::run().await,
         Subject::ManyChildren => many::run().await,
+        Subject::Fleet => fleet::run(arguments.agents).await,
         Subject::Dashboard => dashboard::run().await,
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,

@@ -61,6 +61,8 @@ pub struct Options {
     pub validity: Duration,
     /// What every node logs unless `PANDO_LOG` says otherwise.
     pub logs: &'static str,
+    /// Whether each node has its own session. If not, its threads compete directly with those of this process.
+    pub own_sessions: bool,
     /// Whether every node serves health and metrics, on a free port of 127.0.0.1.
     pub http: bool,
     /// What stands before the command of a node, by its name: it must become that command (`nsenter …`).
@@ -84,6 +86,7 @@ impl Default for Options {
             listens: Vec::new(),
             validity: CERTIFICATE_VALIDITY,
             logs: node::LOGS,
+            own_sessions: true,
             http: false,
             prefix: |_| Vec::new(),
             program: None,
@@ -158,6 +161,7 @@ impl Cluster {
                 node.set_listens(listens.clone());
             }
             node.set_logs(options.logs);
+            node.set_own_session(options.own_sessions);
             node.set_prefix((options.prefix)(name.as_str()));
             if let Some(program) = &options.program {
                 node.set_program(program.clone());

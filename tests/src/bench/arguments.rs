@@ -14,7 +14,7 @@ pub struct Arguments {
     #[arg(value_enum, value_name = "ROW")]
     pub rows: Vec<Row>,
     /// How often.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub runs: u32,
     /// Also measures the programs in this folder, in turn with those of this build.
     #[arg(long, value_name = "DIR")]
@@ -22,10 +22,16 @@ pub struct Arguments {
     /// How long the `busy` and `overload` rows last.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=900))]
     pub seconds: u64,
+    /// The number of agents in the `fleet` rows. Each gets twenty children, and a cluster has at most 100,000 members.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(10..=4_900))]
+    pub agents: u32,
     /// JSON instead of a table.
     #[arg(long)]
     pub json: bool,
     /// Writes the table for `docs/benchmarks.md` there too, after each subject: what was measured outlives a run that is cut off.
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
+    /// Also draws Pando beside its peers into this SVG file.
+    #[arg(long, value_name = "FILE")]
+    pub chart: Option<PathBuf>,
 }

@@ -88,7 +88,7 @@ mod tests {
         }
         results.add(Subject::Busy, None, &Ok(Measured::fault("run 1 broke off: a | b".into())));
         let expected = "| `commands64` | durable commands, 64 clients | 17,312/s (16,020 to 30,000) \
-                        | etcd 9,400/s (9,300 to 9,500) | at least 3 × etcd: missed, 1.84 × etcd |\n\
+                        | etcd 9,400/s (9,300 to 9,500) | at least 4 × etcd: missed, 1.84 × etcd |\n\
                         | `busy-losses` | both cores busy for 10 minutes: losses of nodes | no number |  \
                         | none above 0: missed, run 1 broke off: a \\| b |\n";
         assert_eq!(table(&results), expected);

@@ -55,6 +55,24 @@ pub enum Row {
     TreeStarts,
     /// The same: how long the whole tree takes to be read.
     TreeAnswer,
+    /// 1,000 agents with 20,000 children: CPU of the idle leader.
+    FleetCpu,
+    /// The same: its memory.
+    FleetMemory,
+    /// The same: the time until all children are ready.
+    FleetStarts,
+    /// The same: a durable command, one client.
+    FleetCommand,
+    /// The same: the slowest of `pando status`, `node ls`, `tree` and `where`.
+    FleetRead,
+    /// The same: the time from the loss of a tenth of the agents until their children run elsewhere.
+    FleetLoss,
+    /// The same: the leases that living agents lose in all this.
+    FleetLoad,
+    /// The same: the leases that they lose in three changes of leader.
+    FleetLeases,
+    /// The same: the leases that they lose when a dead voter returns.
+    FleetReturn,
     /// The web page of a tree with 10,000 members: time until it has arrived.
     PageTime,
     /// The same: its size.
@@ -150,6 +168,8 @@ pub enum Subject {
     Idle,
     /// Very many children.
     ManyChildren,
+    /// Very many agents.
+    Fleet,
     /// The web page.
     Dashboard,
     /// A machine that has too much to do.
@@ -266,10 +286,10 @@ impl Row {
         let told = |subject, what, unit| Facts { subject, what, unit, goal: None };
         match self {
             Self::Command => {
-                row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 1.0))
+                row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 0.6))
             }
             Self::Commands64 => {
-                row(Subject::Commands, "durable commands, 64 clients", "/s", Times(&[(Peer::Etcd, 3.0)]))
+                row(Subject::Commands, "durable commands, 64 clients", "/s", Times(&[(Peer::Etcd, 4.0)]))
             }
             Self::Commands1000 => row(Subject::Commands, "the same, 1,000 clients", "/s", Times(&[(Peer::Etcd, 7.0)])),
             Self::Restart => {
@@ -319,6 +339,17 @@ impl Row {
             }
             Self::TreeStarts => row(Subject::ManyChildren, "the same: committed starts", "/s", AtLeast(10_000.0)),
             Self::TreeAnswer => row(Subject::ManyChildren, "the same: all of `tree`", "ms", AtMost(200.0)),
+            Self::FleetCpu => row(Subject::Fleet, "many agents: share of a core on the idle leader", "%", AtMost(50.0)),
+            Self::FleetMemory => told(Subject::Fleet, "the same: its memory", "MB"),
+            Self::FleetStarts => told(Subject::Fleet, "the same: starting all children", "s"),
+            Self::FleetCommand => told(Subject::Fleet, "the same: a durable command, one client", "ms"),
+            Self::FleetRead => {
+                told(Subject::Fleet, "the same: slowest of `status`, `node ls`, `tree` and `where`", "s")
+            }
+            Self::FleetLoss => told(Subject::Fleet, "the same: failover of a tenth of the agents", "s"),
+            Self::FleetLoad => row(Subject::Fleet, "the same: leases lost in all this", "", EachAtMost(0.0)),
+            Self::FleetLeases => row(Subject::Fleet, "the same: leases lost in changes of leader", "", EachAtMost(0.0)),
+            Self::FleetReturn => row(Subject::Fleet, "the same: leases lost if a voter returns", "", EachAtMost(0.0)),
             Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
             Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
             Self::PagesCpu => {
@@ -334,7 +365,7 @@ impl Row {
             }
             Self::Consume => {
                 let what = "the same out, with a prefetch of 100";
-                row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 1.5), (Peer::Rabbit, 10.0)]))
+                row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 2.5), (Peer::Rabbit, 10.0)]))
             }
             Self::Both => row(Subject::Throughput, "both at once", "/s", Times(&[(Peer::Nats, 1.5)])),
             Self::HttpLines => Facts {
@@ -453,7 +484,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
@@ -463,6 +494,7 @@ impl Subject {
         Self::AlwaysFailing,
         Self::Idle,
         Self::ManyChildren,
+        Self::Fleet,
         Self::Dashboard,
         Self::Busy,
         Self::Throughput,
@@ -492,6 +524,7 @@ impl Subject {
             Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
             Self::AlwaysFailing
             | Self::Idle
+            | Self::Fleet
             | Self::ServiceWaits
             | Self::Dashboard
             | Self::Busy

@@ -26,6 +26,7 @@ pub struct NodeProcess {
     http: Option<String>,
     program: Option<PathBuf>,
     logs: &'static str,
+    has_own_session: bool,
     child: Option<Child>,
 }
 
@@ -36,7 +37,20 @@ impl NodeProcess {
     /// A node that is not started yet. Its identity lies in `home/identity`.
     pub fn new(name: NodeName, home: PathBuf, address: String, voters: &str, flags: Vec<String>) -> Self {
         let (listens, voters, prefix) = (address.clone(), voters.to_owned(), Vec::new());
-        Self { name, home, address, listens, voters, flags, prefix, http: None, program: None, logs: LOGS, child: None }
+        Self {
+            name,
+            home,
+            address,
+            listens,
+            voters,
+            flags,
+            prefix,
+            http: None,
+            program: None,
+            logs: LOGS,
+            has_own_session: true,
+            child: None,
+        }
     }
 
     /// Its name.
@@ -67,6 +81,11 @@ impl NodeProcess {
     /// Listens here from its next start on: something between passes on what comes to its address.
     pub fn set_listens(&mut self, listens: String) {
         self.listens = listens;
+    }
+
+    /// Sets whether it gets a session of its own, from its next start on.
+    pub fn set_own_session(&mut self, has_own_session: bool) {
+        self.has_own_session = has_own_session;
     }
 
     /// Runs this build of `pando-node` from its next start on.
@@ -133,7 +152,7 @@ impl NodeProcess {
         fs::create_dir_all(&self.home).expect("the folder of a node");
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log()).expect("the log of a node");
         let mut starting = Command::new(&command[0]);
-        start_in_own_session(&mut starting);
+        detach(&mut starting, self.has_own_session);
         let child = starting
             .args(&command[1..])
             .env("PANDO_LOG", std::env::var("PANDO_LOG").unwrap_or_else(|_| self.logs.into()))
@@ -345,12 +364,16 @@ pub fn started_at(pid: u32) -> Option<u64> {
     stat.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()
 }
 
-/// Service managers and `pando dev` do the same, and the node then has its own share of the processor. Ctrl-C does not reach
-/// such a node, so it ends with the thread that has started it.
+/// Service managers and `pando dev` give a node its own session, and thus its own share of the processor. Ctrl-C does not reach
+/// a detached node, so it ends with the thread that has started it.
 #[allow(unsafe_code)]
-fn start_in_own_session(command: &mut Command) {
-    let detach = || {
-        rustix::process::setsid()?;
+fn detach(command: &mut Command, has_own_session: bool) {
+    let detach = move || {
+        if has_own_session {
+            rustix::process::setsid()?;
+        } else {
+            rustix::process::setpgid(None, None)?;
+        }
         Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
     };
     // SAFETY: the closure makes two system calls, and neither allocates nor takes a lock.
