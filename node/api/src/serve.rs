@@ -47,7 +47,7 @@ impl Api {
             },
             Ok(Answered::Relayed(relayed)) => deliver_relayed(relayed, stream).await,
             Ok(Answered::Items(items)) => {
-                Box::pin(pool.run(ItemDelivery { stream, is_complete: false }.send(items))).await
+                Box::pin(pool.run(ItemDelivery { stream, is_complete: false }.send(items))).await;
             }
             Err(refusal) if is_stream => {
                 _ = stream.writer.send(&Item::Failed(readable(refusal, &stream))).await;
