@@ -123,13 +123,16 @@ impl Fleet {
         cluster.make_leader(&cluster.others(&cluster.leader().await)[0]).await;
         self.after("a transfer of leadership").await;
 
-        let leader = cluster.leader().await;
+        let (leader, term) = (cluster.leader().await, cluster.status().await.term);
         cluster.node(&leader).signal(Signal::STOP);
         sleep(HANG).await;
         cluster.node(&leader).signal(Signal::CONT);
         self.after("a hang of the leader").await;
 
         let leader = cluster.leader().await;
+        if cluster.status().await.term == term {
+            self.measured.faults.push("the hang of the leader caused no election".into());
+        }
         cluster.node(&leader).kill();
         self.after("the death of the leader").await;
         self.measured.put(Row::FleetLeases, (self.lost_leases() - before) as f64);

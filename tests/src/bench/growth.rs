@@ -67,7 +67,8 @@ async fn dead_letters(cluster: &Cluster, count: u32) -> Vec<(Row, Duration)> {
             "name = 'dead'\n[[children]]\nid = 'w'\ncommand = [{worker:?}]\nmailbox = {mailbox}\n"
         ))
         .await;
-    std::fs::write(cluster.folder().join("lines"), "fail\n".repeat(count as usize)).expect("a file");
+    // Failures would make the worker sick, and it would then get one message a minute.
+    std::fs::write(cluster.folder().join("lines"), "reject\n".repeat(count as usize)).expect("a file");
     cluster.done(&["send", "/dead/w", "--lines", "lines"]);
     let all_dead = async || {
         let look = async || cluster.ask(Query::Mailboxes(Some(path("/dead/w")))).await;

@@ -51,7 +51,8 @@ impl Load {
         let spec = format!(
             "name = \"bench\"\n[[children]]\nid = \"work\"\ncommand = {command:?}\n{worker}\n\
              backoff = {{ base = \"10ms\", cap = \"10ms\" }}\n\
-             mailbox = {{ max_attempts = 3, prefetch = {PREFETCH}, max_messages = 2000000, max_bytes = \"512MiB\" }}\n"
+             mailbox.max_attempts = 3\nmailbox.prefetch = {PREFETCH}\n\
+             mailbox.max_messages = 2000000\nmailbox.max_bytes = \"512MiB\"\n"
         );
         cluster.apply_once_rules_are_raised(&spec).await;
         cluster.whole("/bench").await;

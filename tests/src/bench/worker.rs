@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `abort …` | the process aborts |
 //! | `fail …` | says that it failed |
+//! | `reject …` | rejects the message |
 //! | any other with a key | makes the payload the state of the key, and the reply if the sender has asked |
 //! | anything else | says that it is done, without a reply |
 //!
@@ -40,6 +41,7 @@ async fn work() -> anyhow::Result<()> {
     let handle = async |Delivery { message, details, key, .. }: Delivery| match message.payload.bytes() {
         [b'a', b'b', b'o', b'r', b't', ..] => std::process::abort(),
         [b'f', b'a', b'i', b'l', ..] => Err(Failure::retry("it does not work out")),
+        [b'r', b'e', b'j', b'e', b'c', b't', ..] => Err(Failure::reject("it cannot be handled")),
         _ => {
             if let Some(file) = &file {
                 Handled { at: now(), id: message.id }.write(file)?;
