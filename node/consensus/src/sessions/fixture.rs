@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{LeaseTask, LeaseTaskHandle};
-use crate::control::{Control, ControlEnds, IsFollowed, Leadership, NotProposed, Proposal, Published};
+use crate::control::{Control, ControlEnds, IsFollowed, Leadership, NotProposed, Proposal, Published, Urgency};
 
 pub const LEASE: Duration = Duration::from_secs(2);
 
@@ -29,6 +29,8 @@ pub struct Plane {
     pub commits: Arc<AtomicBool>,
     /// Whether a majority answers.
     pub proves: Arc<AtomicBool>,
+    /// The proofs that were requested, in order.
+    pub proofs: Arc<Mutex<Vec<Urgency>>>,
     /// Whether the rules panic on exits.
     pub chokes: Arc<AtomicBool>,
     /// Whether a command that was proposed stays without an outcome, and all behind it.
@@ -63,6 +65,7 @@ impl Plane {
             lease_task: handle,
             commits: Arc::new(AtomicBool::new(true)),
             proves: Arc::new(AtomicBool::new(true)),
+            proofs: Arc::default(),
             chokes: Arc::new(AtomicBool::new(false)),
             stalls: watch::Sender::new(false),
             proposed: Arc::default(),
@@ -97,9 +100,10 @@ impl Plane {
                 _ = reply.send(outcome);
             }
         }));
-        let proves = plane.proves.clone();
+        let (proves, proofs) = (plane.proves.clone(), plane.proofs.clone());
         drop(tokio::spawn(async move {
             while let Some(question) = asked.recv().await {
+                proofs.lock().unwrap().push(question.urgency);
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 _ = question.reply.send(proves.load(Ordering::Relaxed));
             }

@@ -1,8 +1,9 @@
 use std::sync::atomic::Ordering;
 
 use pando_protocol::ids::SessionId;
+use pando_protocol::session::SessionRequest;
 
-use super::super::fixture::{LEASE, Plane, node, simulated};
+use super::super::fixture::{LEASE, Plane, node, request, simulated};
 use super::super::leases::MARGIN;
 use super::*;
 
@@ -36,6 +37,26 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
         assert!(!plane.stands(session));
         assert_eq!(plane.ends_proposed(), 1);
     });
+}
+
+#[test]
+fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_answered_without_a_proof() {
+    for (nodes, urgency) in [(MANY_NODES - 1, Urgency::Regular), (MANY_NODES, Urgency::Prompt)] {
+        simulated(async {
+            let plane = Plane::start();
+            for number in 2..=nodes {
+                let (node, address) = (format!("n{number}").parse().unwrap(), format!("n{number}:1"));
+                let grant = Command::GrantSession(SessionRequest { node, address, ..request(1) });
+                plane.control.propose(grant).await.unwrap().unwrap();
+            }
+            let session = plane.grant(1).await;
+            plane.lease_task.granted((node(), session)).await;
+            assert_eq!(beat(&plane, session, BEAT).await, [LeaderWord::Answer { session, number: 0 }]);
+            assert_eq!(*plane.proofs.lock().unwrap(), [urgency]);
+            plane.proves.store(false, Ordering::Relaxed);
+            assert_eq!(beat(&plane, session, BEAT * 3).await, []);
+        });
+    }
 }
 
 #[test]
