@@ -84,7 +84,7 @@ impl UpgradeCommand {
         let look = async || look_at_return(connection, node, session, installed.as_ref(), &mut goal).await;
         waiting::until(&format!("{node} to return"), started, self.timeout, look).await?;
         if cluster.voters.iter().any(|voter| voter.name == *node) {
-            tokio::time::sleep(RECONNECT_PER_NODE * cluster.builds.len() as u32).await;
+            wait_for_reconnects(node, cluster.builds.len(), started, self.timeout).await?;
         }
         emit(&format!("{node} is up and has caught up\n"))?;
         let limit = WaitLimit(Some(self.timeout));
@@ -187,6 +187,16 @@ async fn look_at_return(
     Ok(WaitProgress::There(()))
 }
 
+/// Gives all nodes the time to connect to a voter that has just returned.
+async fn wait_for_reconnects(voter: &NodeName, nodes: usize, started: Instant, limit: Duration) -> Result<(), Failure> {
+    let pause = RECONNECT_PER_NODE * nodes as u32;
+    let end = Instant::now() + pause;
+    let missing = format!("{voter} is up, but {nodes} nodes need {} to connect", human::duration(pause));
+    let look =
+        async || Ok(if Instant::now() < end { WaitProgress::NotYet(missing.clone()) } else { WaitProgress::There(()) });
+    waiting::until(&format!("the nodes to connect to {voter}"), started, limit, look).await
+}
+
 async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<SessionId>, Failure> {
     let rows = confirmed(connection.nodes(Linearizable).await?)?;
     let row = rows.iter().find(|row| row.name == *node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
@@ -203,4 +213,22 @@ fn build_of<'a>(cluster: &'a ClusterRow, node: &NodeName) -> Option<&'a Build> {
 
 fn confirmed<T>(read: Read<T>) -> Result<T, Failure> {
     if read.view.confirmed { Ok(read.value) } else { Err(Failure::unreached(anyhow!(unconfirmed(&read.view)))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_thousand_nodes_takes_ten_seconds_but_ends_at_the_timeout() {
+        let voter = "n1".parse().unwrap();
+        let started = Instant::now();
+        assert!(wait_for_reconnects(&voter, 1_000, started, Duration::from_secs(30)).await.is_ok());
+        assert_eq!(started.elapsed().as_secs(), 10);
+
+        let (started, limit) = (Instant::now(), Duration::from_secs(3));
+        let failure = wait_for_reconnects(&voter, 1_000, started, limit).await.unwrap_err();
+        assert!(started.elapsed() <= limit);
+        assert!(failure.error.unwrap().to_string().contains("n1 is up, but 1000 nodes need"));
+    }
 }
