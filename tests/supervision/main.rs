@@ -23,6 +23,7 @@ mod large_groups;
 mod limits;
 mod liveness;
 mod long_lives;
+mod mail_backlog;
 mod mail_blame;
 mod mail_bounds;
 mod mail_cases;

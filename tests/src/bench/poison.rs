@@ -19,17 +19,16 @@ const ATTEMPTS: u64 = 3;
 
 /// The worker says that they failed.
 pub async fn failing() -> Measured {
-    // The ten retries follow each other at the end. By default, that would make the worker sick.
-    run("fail", "mailbox.suspect_after = 100", Row::Failing).await
+    run("fail", Row::Failing).await
 }
 
 /// The worker dies of them.
 pub async fn aborting() -> Measured {
-    run("abort", "", Row::Aborting).await
+    run("abort", Row::Aborting).await
 }
 
-async fn run(poison: &str, keys: &str, row: Row) -> Measured {
-    let load = Load::start(keys, &[]).await;
+async fn run(poison: &str, row: Row) -> Measured {
+    let load = Load::start("", &[]).await;
     load.pause().await;
     let messages = (0..MESSAGES).map(|number| message(if is_poison(number) { poison } else { "order" }, number));
     publish(&load.producer(), messages).await;

@@ -68,13 +68,13 @@ impl<'m> Chooser<'m> {
         })
     }
 
-    /// Whether a worker may get a message that has been tried before. No node buffers such a message.
+    /// Whether a worker may get a message that has been tried before.
     fn may_retry(&self, worker: &Worker, number: u64) -> bool {
         let is_last = self.mailbox.is_last_attempt(number);
         // A new message says more about a worker in doubt, and a last attempt is safer with a worker that is well.
         let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
         let is_held_back = worker.setbacks.is_some() && must_wait;
-        !has_enough(self.mailbox, worker) && !is_held_back && !self.is_too_early(worker, number)
+        !is_held_back && !self.is_too_early(worker, number)
     }
 
     fn is_too_early(&self, worker: &Worker, number: u64) -> bool {
@@ -176,7 +176,17 @@ impl<'m> Chooser<'m> {
         self.free().filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
     }
 
-    /// The oldest message. If no worker may retry that one now, nothing waits behind it.
+    /// The workers that are not sick, and can take one more message without a buffer.
+    fn with_room(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
+        let mailbox = self.mailbox;
+        let emptiest = self.free().take_while(|(_, worker)| worker.held() < mailbox.spec.prefetch.max(1).into());
+        emptiest.filter(|(_, worker)| !worker.is_sick() && !has_enough(mailbox, worker))
+    }
+
+    /// The oldest message. If no worker may retry that one now, newer messages pass it.
+    ///
+    /// No node buffers a retry, so no buffer is refilled while one waits. Otherwise a backlog would keep all buffers
+    /// full, and the retry would wait until the backlog ends.
     fn usual(&self) -> Option<Choice> {
         let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
@@ -184,9 +194,11 @@ impl<'m> Chooser<'m> {
             let worker = another(self.mailbox, number, first, workers.map(|(path, _)| path));
             Some(Choice::one(number, worker, Company::Any))
         };
-        let retry = |number: u64| choice(number, &mut self.for_retry(number));
+        let retry =
+            |number: u64| choice(number, &mut self.with_room().filter(|(_, worker)| self.may_retry(worker, number)));
         let oldest = again.first().filter(|again| fresh.first().is_none_or(|fresh| *again < fresh));
         oldest.and_then(retry).or_else(|| match fresh.first() {
+            Some(number) if oldest.is_some() => choice(number, &mut self.with_room()),
             Some(number) => choice(number, &mut self.free().filter(|(_, worker)| !worker.is_sick())),
             None => retry(again_by_attempts.get_min()?.1),
         })

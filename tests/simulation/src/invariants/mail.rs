@@ -255,6 +255,7 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
         }
         let Queues { fresh, again, risky, suspects, culprits, .. } = &mailbox.queues;
         let tried: BTreeSet<&NodeName> = mailbox.risky.values().collect();
+        let is_retry_due = again.first().is_some_and(|number| Some(number) < fresh.first());
         let mut withheld: Vec<(&NodeName, &Path)> = Vec::new();
         for (path, worker) in mailbox.workers.iter().filter(|(_, worker)| is_free(mailbox, worker)) {
             let Some(run) = worker.run.as_ref().filter(|run| !tried.contains(&run.node)) else { continue };
@@ -262,7 +263,7 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
             let may_be_last = cluster.head.now >= mailbox.next_last_attempt || !worker.is_sick();
             let takes_fresh = fresh.last().is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
             let takes_retry = has_room && worker.is_well() && !again.is_empty();
-            if (takes_fresh && (has_room || !run.pace.is_stale(cluster.head.now))) || takes_retry {
+            if (takes_fresh && (has_room || !(is_retry_due || run.pace.is_stale(cluster.head.now)))) || takes_retry {
                 withheld.push((&run.node, path));
             }
         }
