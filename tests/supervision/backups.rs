@@ -226,7 +226,8 @@ fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
 #[test]
 fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
     let mut messages = 0;
-    for seed in 1..=if pando_tests::rules::is_long_run() { 300 } else { 24 } {
+    // In sequence 83, two lives of one message each have a reply.
+    for seed in (1..=if pando_tests::rules::is_long_run() { 300 } else { 24 }).chain([83]) {
         let log = match seed % 4 {
             0 => policies::run(seed, 150).unwrap().log,
             1 => generator::run_upgraded(seed, 150, 0).unwrap().log,

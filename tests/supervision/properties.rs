@@ -108,6 +108,10 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         ),
         (policies::run, 202_612_260_506, "the checks missed a process that passed its trial and moved in one step"),
         (on_demand::run, 202_612_250_895, "a repeated version of a node changed the state"),
+        (planned::run, 83, "a group that fitted without its dismissed spare kept waiting"),
+        (planned::run, 97, "a pool that was removed and added again waited for its old spare for ever"),
+        (planned::run, 793, "a group that could move without its dismissed spare stayed on a drained node"),
+        (outages::run, 202_612_290_158, "a cut-off temporary child that became permanent was never replaced"),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

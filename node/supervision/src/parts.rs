@@ -242,7 +242,10 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 mailbox.replied.insert(number, at); // The newest comes last.
-                mailbox.replies.insert((at, number), reply);
+                // The restore of one tree can shift the replies of two lives of a message to the same time.
+                if let Some(former) = mailbox.replies.insert((at, number), reply) {
+                    mailbox.bytes = mailbox.bytes.saturating_sub(former.weight());
+                }
             }
             Part::Ended(path, entry) => member(&mut cluster, &path)?.history.push(entry),
             Part::Crash(path, crash) => window(member(&mut cluster, &path)?).crashes.push_back(crash),

@@ -86,6 +86,7 @@ impl Transition<'_> {
             self.report(&spare, None, EventFacts::SpareRemoved);
             leave_rollout(self, &spare);
             self.remove(&spare, None);
+            self.room_changed = true; // Its group needs less room now, even if the spare had no place.
         }
     }
 }

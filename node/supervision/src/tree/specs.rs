@@ -228,7 +228,7 @@ impl Transition<'_> {
         // Stopping walks the list of children, so all of them must exist by now.
         for id in self.put_children(path, spec).iter().rev() {
             // A spare worker may be the only one that serves. It goes when its pool no longer needs it.
-            if !self.cluster.member(&path.child(id)).is_some_and(Member::is_spare) {
+            if self.cluster.member(&path.child(id)).is_none_or(|member| member.removed || !member.is_spare()) {
                 self.remove(&path.child(id), None);
             }
         }
@@ -395,6 +395,9 @@ impl Transition<'_> {
         let member = self.member(path);
         let before = (member.restart, member.backoff, member.significant);
         (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
+        if before.0 == Restart::Temporary && *restart != Restart::Temporary {
+            self.give_up_if_cut_off(path); // It counted as running only because nothing would replace it.
+        }
         before != (*restart, *backoff, *significant)
     }
 

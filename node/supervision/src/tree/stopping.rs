@@ -22,10 +22,7 @@ impl Transition<'_> {
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
         let (node, session) = (run.node.clone(), run.session);
-        if run.continues() && self.cluster.is_unreachable(run) {
-            // No stop waits for a copy that is cut off.
-            self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
-        }
+        self.give_up_if_cut_off(path); // No stop waits for such a copy.
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let moves = is_drained(self.cluster, &node) && has_place(self.view(), path);
         let reason = match reason {
@@ -40,6 +37,13 @@ impl Transition<'_> {
         self.mail().worker_stops(path);
         // Who waited to be where this one runs may be free to go elsewhere.
         self.room_changed |= colocated_by(self.cluster, path).is_some();
+    }
+
+    /// Lets an unreachable run with `on_disconnect = "continue"` count as lost from the next step on.
+    pub(super) fn give_up_if_cut_off(&mut self, path: &Path) {
+        if self.cluster.run(path).is_some_and(|run| run.continues() && self.cluster.is_unreachable(run)) {
+            self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
+        }
     }
 
     /// Begins to stop everything below a supervisor; `then` follows.
