@@ -74,7 +74,10 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
                     matches!(run.stage, Stage::Ready { .. }) && run.stopping == Some(StopReason::Move)
                 });
             let had_passed = had_passed || has_just_passed;
-            one.scope == new.scope && matches!(one.stage, ReplacementStage::OnTrial { .. }) && !had_passed
+            one.scope == new.scope
+                && matches!(one.stage, ReplacementStage::OnTrial { .. })
+                && !had_passed
+                && !is_new_spare(before, after, other)
         });
         if is_outdated(before, path) && !is_outdated(after, path) && on_trial.count() > rollout.policy.at_once as usize
         {
@@ -116,9 +119,15 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
     Ok(())
 }
 
+/// A spare worker can take the path of a removed worker that ends in the same step.
+pub(super) fn is_new_spare(before: &Cluster, after: &Cluster, path: &Path) -> bool {
+    before.member(path).is_none_or(|member| member.removed)
+        && after.member(path).is_some_and(|member| member.is_spare() && !member.removed)
+}
+
 /// Whether a rolling update has given a process its new spec in this step, or has added it as a spare worker. That follows
 /// all else that the step does.
 pub(super) fn has_its_turn(before: &Cluster, after: &Cluster, path: &Path) -> bool {
-    let is_new_spare = before.member(path).is_none() && after.process(path).is_some_and(|process| process.is_spare);
-    is_new_spare || (is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path))
+    is_new_spare(before, after, path)
+        || (is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path))
 }

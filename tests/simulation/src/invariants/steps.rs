@@ -7,6 +7,7 @@ use imbl::ordmap::DiffItem;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Restart};
+use pando_supervision::EventKind;
 use pando_supervision::check::{
     can_return, can_return_alone, choose, colocated_by, is_held_or_removed, is_settled, is_startable,
     returns_with_its_group, weight,
@@ -17,7 +18,7 @@ use pando_supervision::cluster::{
 };
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
-use super::policies::has_its_turn;
+use super::policies::{has_its_turn, is_new_spare};
 use super::{Broken, drains, jobs, mail, policies, processes};
 
 /// Checks what must hold between a state and the one after it.
@@ -104,7 +105,7 @@ fn counters_only_grow(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let fewer = |(path, member): (&Path, &Arc<Member>)| {
         before.member(path).is_some_and(|old| member.charged_restarts() < old.charged_restarts()).then(|| path.clone())
     };
-    match after.members.iter().find_map(fewer) {
+    match after.members.iter().filter_map(fewer).find(|path| !is_new_spare(before, after, path)) {
         Some(path) => Err(format!("{path} has fewer restarts than before")),
         None => Ok(()),
     }
@@ -463,8 +464,18 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
             ProcessPhase::Down(_) | ProcessPhase::Assigned(_) => false,
         };
         let has_left = has_room_to_start(before, path, None);
-        let is_given_up =
-            member.restart == Restart::Temporary || !is_drained(after, node) || is_held_or_removed(after, path);
+        // If an update starts a failed or finished process again, that is new work.
+        let has_failed = after
+            .events
+            .since(before.head.next_event)
+            .any(|event| event.kind == EventKind::ChildFailed && event.path.as_ref() == Some(path));
+        let class = member.last_cause().and_then(|chain| chain.innermost()).map(|cause| cause.class);
+        let has_finished = member.restart == Restart::Transient && class == Some(CauseClass::Normal);
+        let is_given_up = has_failed
+            || (has_finished && has_its_turn(before, after, path))
+            || member.restart == Restart::Temporary
+            || !is_drained(after, node)
+            || is_held_or_removed(after, path);
         // What has a way back may find for a while that others it stays with are elsewhere.
         let returns = if ran.is_some() { can_return } else { can_return_alone };
         if is_to_run
@@ -484,7 +495,10 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
 /// it and waits.
 fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     // A process that gets another spec after its move has begun may no longer fit into its place.
-    if after.rollouts.processes.keys().any(|path| has_its_turn(before, after, path)) {
+    // The first turn of an update is in the step that applies the spec.
+    let has_new_spec =
+        |path: &Path| before.process(path).map(|one| &one.spec) != after.process(path).map(|one| &one.spec);
+    if after.rollouts.processes.keys().any(|path| has_its_turn(before, after, path) || has_new_spec(path)) {
         return Ok(());
     }
     for (path, member, process) in processes(after) {

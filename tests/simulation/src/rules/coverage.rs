@@ -116,8 +116,13 @@ impl Coverage {
         let accepted = ACCEPTED.iter().map(ToString::to_string);
         // A panic in a rule ends the sequence as a finding.
         let kinds = EventKind::ALL.iter().filter(|kind| **kind != EventKind::RulePanicked && !is_of_mail(**kind));
-        // The generator makes no tokens and names no authors: `tests/supervision/access.rs` covers them.
-        let of_access = [EventKind::TokenCreated, EventKind::TokenRevoked, EventKind::RemovalRequested];
+        // The generator makes no tokens or certificates, and names no authors: `tests/supervision/access.rs` covers them.
+        let of_access = [
+            EventKind::TokenCreated,
+            EventKind::TokenRevoked,
+            EventKind::CertificateRevoked,
+            EventKind::RemovalRequested,
+        ];
         let kinds = kinds.filter(|kind| !of_access.contains(kind) && !OF_POLICIES.contains(kind));
         // Liveness has random sequences of its own.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));

@@ -8,6 +8,7 @@ use pando_protocol::message::Change;
 use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_supervision::{Command, report};
 
+use super::picture::picture;
 use super::sim::Sim;
 use super::trees::{LABELS, LONGEST_DELAY};
 
@@ -61,7 +62,7 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         sim.step(Command::Write(stop))?;
         sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
     }
-    everything_runs_or_waits_for_an_operator(sim)
+    everything_runs_or_waits_for_an_operator(sim).map_err(|broken| format!("{broken}\n\n{}", picture(&sim.cluster)))
 }
 
 /// What a waiting child asks an operator to end, because only that makes room for it. It is done: the word must be true.

@@ -239,6 +239,8 @@ impl Payers {
             node.current.is_some()
                 && !node.drained
                 && !refused.contains(name)
+                && !spec.on_every_node
+                && specs().chain([spec]).all(|spec| node.too_old_for(spec).is_none())
                 && specs().chain([spec]).all(|spec| spec.place.require.iter().all(|label| node.labels.contains(label)))
                 && used + needed <= u64::from(node.slots) + theirs + own
         });

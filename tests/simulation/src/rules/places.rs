@@ -103,6 +103,17 @@ fn whereabouts<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
     place.or(cluster.run(path).map(|run| &run.node))
 }
 
+/// The node for which a run is planned that has no place there yet.
+fn destination<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
+    let run = cluster.run(path).filter(|_| cluster.process(path).is_some_and(|one| one.place.is_none()))?;
+    Some(&run.plan.as_ref()?.destination.as_ref()?.node)
+}
+
+/// The node on which a child counts when its siblings are placed.
+fn counted_on<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
+    destination(cluster, path).or(whereabouts(cluster, path))
+}
+
 /// However many siblings got runs or places, with others or alone: no value of the label is two ahead of one that had room, where all
 /// who were placed could go to either.
 fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
@@ -160,11 +171,15 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
     else {
         return Ok(());
     };
+    let is_sent_there = step.after.run(path).is_some_and(|run| run.stopping == Some(StopReason::Rebalance));
+    if is_sent_there || process.spec.on_every_node {
+        return Ok(()); // The rules had no choice.
+    }
     let value = |node: &NodeName| {
         step.after.nodes.get(node)?.labels.iter().find(|label| label.key == key).map(|l| l.value.clone())
     };
     let alike = siblings.iter().filter(|other| spread_key(step.after, other) == Some(key));
-    let theirs: Vec<&NodeName> = alike.filter_map(|other| whereabouts(step.after, other)).collect();
+    let theirs: Vec<&NodeName> = alike.filter_map(|other| counted_on(step.after, other)).collect();
     let crowd = |node: &NodeName| theirs.iter().filter(|other| value(other) == value(node)).count();
     let place = &process.spec.place;
     let preferred = |node: &Node| place.prefer.iter().filter(|label| node.labels.contains(label)).count();
@@ -182,6 +197,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
             && node.too_old_for(&process.spec).is_none()
             && had_room(step.before, name)
             && had_room(step.after, name)
+            && !has_released_a_place(step, name)
             && preferred(node) >= preferred(there);
         if could_go && value(name) != value(chosen) && crowd(name) + 1 < crowd(chosen) {
             return Err(format!(
@@ -192,6 +208,12 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         }
     }
     Ok(())
+}
+
+/// Such a node may have been full in the middle of the step.
+fn has_released_a_place(step: Step<'_>, name: &NodeName) -> bool {
+    let sessions = step.before.nodes.get(name).into_iter().flat_map(|node| node.sessions.values());
+    sessions.flat_map(|session| &session.kept).any(|path| whereabouts(step.after, path) != Some(name))
 }
 
 /// What a node takes besides this run.
@@ -207,6 +229,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
     node.current.is_some()
         && !node.drained
         && room
+        && (!process.spec.on_every_node || path.name() == name.as_str())
         && process.spec.place.require.iter().all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
         && node.too_old_for(&process.spec).is_none()
@@ -229,19 +252,15 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         let alike = siblings.filter(|other| {
             cluster.process(other).is_some_and(|process| process.spec.place.spread.as_ref() == Some(key))
         });
-        let there = alike.filter_map(|other| cluster.nodes.get(whereabouts(cluster, other)?));
+        let there = alike.filter_map(|other| cluster.nodes.get(counted_on(cluster, other)?));
         there.filter(|other| value(other, key) == value(node, key)).count()
     });
     let preferred = -i64::try_from(preferred).unwrap_or(0);
     let is_counted = cluster.head.rules >= 7 && cluster.supervisor(&parent).is_some_and(|above| above.is_pool);
     let is_fellow = |other: &&Path| is_counted && *other != path && other.parent().as_ref() == Some(&parent);
-    let destination = |other: &Path| {
-        let plan = cluster.run(other).filter(|_| cluster.process(other).is_some_and(|one| one.place.is_none()))?;
-        Some(&plan.plan.as_ref()?.destination.as_ref()?.node)
-    };
     let fellows = cluster.members.keys().filter(is_fellow);
-    let workers = fellows.filter(|other| destination(other).or(whereabouts(cluster, other)) == Some(name)).count();
-    let incoming = cluster.members.keys().filter(|other| destination(other) == Some(name)).count();
+    let workers = fellows.filter(|other| counted_on(cluster, other) == Some(name)).count();
+    let incoming = cluster.members.keys().filter(|other| destination(cluster, other) == Some(name)).count();
     (process.refused_by.contains(name), preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
 }
 

@@ -47,7 +47,8 @@ fn what_a_runner_names_goes_on_under_its_session(step: Step<'_>) -> Result<(), S
             .after
             .run(&named.path)
             .is_some_and(|run| (run.incarnation, run.session, run.stage) == (old.incarnation, *session, old.stage));
-        if is_theirs && !goes_on {
+        // If the runner names both a copy and its replacement, only one of them can go on.
+        if is_theirs && !goes_on && !is_taken_back(step.before, step.after, &named.path) {
             return Err(format!("what a runner names goes on under its session: {named:?} does not"));
         }
     }
