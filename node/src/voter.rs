@@ -71,6 +71,7 @@ impl ControlPlane {
         parts.manage_members(ends.changes);
         if let Some(version) = config.hold_rules {
             tracing::info!(version, "--hold-rules keeps the cluster from raising its rules above this version");
+            parts.spawn(raising::warn_if_above(control.clone(), version));
         }
         parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.offered_rules()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));

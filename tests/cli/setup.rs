@@ -83,6 +83,7 @@ fn setup_refuses_what_would_split_a_cluster_or_replace_another_node() {
     assert!(settings.starts_with("# mine\nPANDO_NODE_SLOTS=5\nPANDO_NODE_NAME=n1\n"), "{settings}");
     refused("pando-node setup n2.node --into etc --no-start", 1, "already node n1");
     refused("pando-node setup old/n1.node --into etc --no-start", 1, "another CA");
+    refused("pando-node setup old/n1.node --into etc --no-start", 1, "keep its data folder");
     assert!(folder.join("n2.node").exists());
 }
 
@@ -109,6 +110,8 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
     assert_eq!(shell("ls kept").stdout, "old.backup.gz\n", "a failed job deletes nothing, and leaves nothing");
     let nightly = shell(&job).with_code(0);
     assert_eq!((nightly.stdout + &nightly.stderr, shell("ls kept").stdout.contains("old")), (String::new(), false));
+    let warned = shell(&job.replace("save -", "save --stale -").replace("kept", "stale")).with_code(0);
+    assert!(!warned.stderr.is_empty() && !warned.stderr.contains("saved "), "the job prints warnings: {warned:?}");
 
     pando(&cluster, "send /other/w newer").with_code(0);
     let restore = "zcat kept/*.gz | pando cluster snapshot restore - --tree shop";
@@ -140,4 +143,13 @@ async fn one_voter_holds_the_rules_until_it_starts_without_the_flag() {
     cluster.node("n3").remove_flag("--hold-rules=6");
     cluster.node("n3").start();
     wait_until("the raise", SOON, async || rules(&cluster), |rules| *rules > Some(6)).await;
+
+    let log = cluster.node("n3").log();
+    let read = async || fs::read_to_string(&log).unwrap();
+    let warns = |log: &String| log.contains("--hold-rules cannot take the cluster back");
+    assert!(!warns(&read().await));
+    cluster.node("n3").kill();
+    cluster.node("n3").set_flag("--hold-rules=6");
+    cluster.node("n3").start();
+    wait_until("a warning about the late flag", SOON, read, warns).await;
 }

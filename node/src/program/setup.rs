@@ -87,16 +87,17 @@ fn ensure_no_other_node(folder: &Path, node: &NodeFile, own: &PeerName) -> Resul
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok();
     let stored = |name| read_if_there(&folder.join(name)).map(|pem| parse(&pem?));
     let other = stored(CERTIFICATE_FILE)?.and_then(|certificate| PeerName::from_certificates(&[certificate]).ok());
-    let is = match other.filter(|other| other != own) {
-        Some(other) => other.to_string(),
-        None if stored(CA_FILE)?.is_some_and(|stored| Some(stored) != parse(&node.authority)) => {
-            "a node of a cluster with another CA".into()
-        }
+    let (is, for_new_ca) = match other.filter(|other| other != own) {
+        Some(other) => (other.to_string(), ""),
+        None if stored(CA_FILE)?.is_some_and(|stored| Some(stored) != parse(&node.authority)) => (
+            "a node of a cluster with another CA".into(),
+            ". If you only replace the CA of its cluster, keep its data folder",
+        ),
         None => return Ok(()),
     };
     bail!(
         "this machine is already {is}, so nothing was changed. Check that the file is meant for it. To replace that \
-         node, stop it, empty {} and move its data folder away",
+         node, stop it, empty {} and move its data folder away{for_new_ca}",
         folder.display()
     )
 }

@@ -48,6 +48,20 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
     }
 }
 
+/// Warns if the cluster uses newer rules than the version that `--hold-rules` names. The operator then has no way back.
+pub async fn warn_if_above(control: Control, held: u32) {
+    let mut published = control.published.clone();
+    let above = published.wait_for(|now| now.cluster.head.rules > held).await.map(|now| now.cluster.head.rules);
+    if let Ok(in_use) = above {
+        tracing::warn!(
+            held,
+            in_use,
+            "--hold-rules cannot take the cluster back, because it already uses newer rules: remove the flag, or set it \
+             to the version in use"
+        );
+    }
+}
+
 /// The newest version that all voters know, and all learners that answer. `own` is the version of this node.
 ///
 /// # Errors
