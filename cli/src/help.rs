@@ -13,19 +13,26 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Get help", &["completions", "man"]),
 ];
 
-const EXAMPLES: [(&str, &[&str]); 16] = [
+const EXAMPLES: [(&str, &[&str]); 23] = [
     ("dev", &["--nodes 3"]),
     ("setup", &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"]),
     ("apply", &["shop.toml --wait"]),
     ("diff", &["shop.toml --exit-code"]),
+    ("check", &["shop.toml"]),
+    ("revert", &["shop --list", "shop --wait"]),
+    ("status", &["--output json"]),
     ("tree", &["/shop", "--watch"]),
     ("explain", &["/shop/web"]),
     ("logs", &["/shop/web --follow", "/shop --since 10m"]),
+    ("events", &["--follow"]),
+    ("start", &["/shop/web"]),
+    ("stop", &["/shop/web"]),
     ("restart", &["/shop/web"]),
     ("scale", &["/shop/orders 8"]),
     ("run", &["-- uname -a"]),
     ("send", &["/shop/orders hello", "/shop/orders --lines orders.jsonl"]),
     ("ask", &["/shop/orders hello"]),
+    ("mailbox", &["/shop/orders", "pause /shop/orders"]),
     ("dead-letters", &["ls /shop/orders", "redrive /shop/orders --dry-run"]),
     ("node", &["ls", "drain n2"]),
     ("certs", &["--ca ca --operator olga", "renew --ca ca --nodes", "revoke olga"]),
