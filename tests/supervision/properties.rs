@@ -112,6 +112,11 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (planned::run, 97, "a pool that was removed and added again waited for its old spare for ever"),
         (planned::run, 793, "a group that could move without its dismissed spare stayed on a drained node"),
         (outages::run, 202_612_290_158, "a cut-off temporary child that became permanent was never replaced"),
+        (planned::run, 202_612_300_605, "pools left a drained node over and over, beside an unstarted temporary child"),
+        (planned::run, 202_612_300_186, "the checks took an event about many children for one about their root"),
+        (planned::run, 202_612_300_504, "the checks took a new spare for the removed worker with its path"),
+        (on_demand::run, 202_612_300_241, "the checks missed a nested group that started and moved in one step"),
+        (outages::run, 202_612_300_504, "the simulated runner acted on a state from before its confirmed adoption"),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

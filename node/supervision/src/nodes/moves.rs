@@ -291,7 +291,14 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
             taken_along.insert(with);
         }
     }
-    MovePlan { unstarted: unstarted_temporaries(cluster, &leaving), leaving, needing: needing.into_iter().collect() }
+    let mut unstarted = unstarted_temporaries(cluster, &leaving);
+    // A colocated one may be in no group with the others. It needs room too, or it would draw them back to the drained node.
+    if cluster.follows(RULES_7) && !together.is_empty() {
+        unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
+        unstarted.sort();
+        unstarted.dedup();
+    }
+    MovePlan { unstarted, leaving, needing: needing.into_iter().collect() }
 }
 
 /// The temporary members that the groups of these runs take down before they have started. Such a member starts with the next
@@ -309,12 +316,15 @@ fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Pat
     for (parent, first) in first_taken {
         let Some(group) = cluster.supervisor(&parent) else { continue };
         let members = group.children.range(first..=usize::MAX).map(|id| parent.child(id));
-        found.extend(members.filter(|member| {
-            let is_unstarted = |run: &Run| run.stage == Stage::Assigned && is_drained(cluster, &run.node);
-            cluster.run(member).is_some_and(is_unstarted) && is_temporary(cluster, member) && goes_on(cluster, member)
-        }));
+        found.extend(members.filter(|member| is_unstarted_temporary(cluster, member)));
     }
     found
+}
+
+/// Whether a temporary child is assigned to a drained node, and has not started there.
+fn is_unstarted_temporary(cluster: &Cluster, path: &Path) -> bool {
+    let is_unstarted = |run: &Run| run.stage == Stage::Assigned && is_drained(cluster, &run.node);
+    cluster.run(path).is_some_and(is_unstarted) && is_temporary(cluster, path) && goes_on(cluster, path)
 }
 
 /// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.

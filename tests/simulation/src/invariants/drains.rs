@@ -6,7 +6,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 use pando_supervision::check::{colocated_by, is_held_or_removed};
 use pando_supervision::cluster::{
-    Body, Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
+    Body, Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
 };
 
 use super::{Broken, processes};
@@ -67,7 +67,9 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
         let is_asked = matches!(
             run.stopping,
             Some(StopReason::Drain | StopReason::Move | StopReason::Group | StopReason::Shutdown)
-        ) || (run.stopping == Some(StopReason::Update) && after.rollouts.stage(path).is_some());
+        ) || (run.stopping == Some(StopReason::Update) && after.rollouts.stage(path).is_some())
+            // The last member of that group may be a supervisor. Its children then have their places already.
+            || (run.stopping == Some(StopReason::Supervisor) && after.process(path).is_some_and(|it| it.place.is_some()));
         let old = before.run(path).filter(|old| old.incarnation == run.incarnation);
         is_asked && old.is_none_or(|old| old.stopping.is_none()) && matches!(run.stage, Stage::Ready { .. })
     };
@@ -80,11 +82,13 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
         }
         // Its group restarts with it.
         for above in std::iter::successors(path.parent(), Path::parent) {
-            if let Body::Supervisor(supervisor) = &mut Arc::make_mut(&mut was.members[&above]).body
-                && let SupervisorPhase::Up { group, .. } = &mut supervisor.phase
-                && matches!(group, Group::TakingDown { .. })
+            if let Body::Supervisor(Supervisor { phase, .. }) = &mut Arc::make_mut(&mut was.members[&above]).body
+                && matches!(
+                    phase,
+                    SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } | SupervisorPhase::Stopping { .. }
+                )
             {
-                *group = Group::Settled;
+                *phase = SupervisorPhase::Up { since: after.head.now, group: Group::Settled };
             }
         }
     }

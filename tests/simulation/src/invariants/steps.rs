@@ -473,6 +473,7 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
         let has_finished = member.restart == Restart::Transient && class == Some(CauseClass::Normal);
         let is_given_up = has_failed
             || (has_finished && has_its_turn(before, after, path))
+            || is_new_spare(before, after, path)
             || member.restart == Restart::Temporary
             || !is_drained(after, node)
             || is_held_or_removed(after, path);

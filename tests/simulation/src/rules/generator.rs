@@ -38,7 +38,8 @@ pub struct Generator {
     writes: Vec<Write>,
     requests: Vec<SessionRequest>,
     ends: Vec<Command>,
-    heard: BTreeMap<NodeName, Desired>,
+    /// The state that each runner has not acted on yet, and whether the runner was adopting runs when it was sent.
+    heard: BTreeMap<NodeName, (Desired, bool)>,
 }
 
 /// Runs one sequence of at least `commands` commands, then heals. The cluster stays at the rules of the first release.
@@ -153,18 +154,20 @@ impl Generator {
         let node = self.node();
         let Some(session) = self.sim.runners[&node].session else { return Ok(()) };
         let newest = desired(&self.sim.cluster, &node, session, self.sim.log.len() as u64);
-        let known = self.heard.remove(&node).filter(|known| known.session == session);
-        let now = self.sim.now;
+        let known = self.heard.remove(&node).filter(|(known, _)| known.session == session);
+        let (now, is_adopting) = (self.sim.now, !self.sim.runners[&node].former.is_empty());
         match (known, newest) {
             (_, None) => self.sim.act(&node),
             // Late: it acts on what was so a while ago, and hears the rest another time.
-            (Some(known), Some(newest)) => {
-                self.heard.insert(node.clone(), newest);
+            (Some((known, was_adopting)), Some(newest)) => {
+                // The leader confirms an adoption only after it has sent the state with the adopted runs.
+                let known = if was_adopting && !is_adopting { newest.clone() } else { known };
+                self.heard.insert(node.clone(), (newest, is_adopting));
                 self.sim.runners.get_mut(&node).map_or(Ok(()), |runner| runner.act(&known, now))
             }
             (None, Some(newest)) => {
                 if self.dice.once_in(4) {
-                    self.heard.insert(node.clone(), newest);
+                    self.heard.insert(node.clone(), (newest, is_adopting));
                     return Ok(());
                 }
                 self.sim.runners.get_mut(&node).map_or(Ok(()), |runner| runner.act(&newest, now))

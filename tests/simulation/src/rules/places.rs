@@ -32,7 +32,9 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
 
 /// What went on waiting, be it for something else, is no news.
 fn who_waits_is_told_once(step: Step<'_>, applied: &Applied) -> Result<(), String> {
-    let told = applied.events.iter().filter(|event| event.kind == EventKind::ChildWaiting);
+    // An event about many children has the path of their tree, whose root may be a group that waits itself.
+    let is_about_one = |event: &&Event| !event.sentence().contains(" children of tree ");
+    let told = applied.events.iter().filter(|event| event.kind == EventKind::ChildWaiting).filter(is_about_one);
     for path in told.filter_map(|event| event.path.as_ref()) {
         let waits = |cluster: &Cluster| cluster.pending_at(path).filter(|pending| pending.waits_for.is_some()).cloned();
         let went_on = waits(step.before).zip(waits(step.after)).is_some_and(|(old, new)| old.order == new.order);
