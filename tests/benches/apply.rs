@@ -23,7 +23,7 @@ use pando_protocol::spec::{
 };
 use pando_supervision::cluster::{Run, Stage};
 use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, Stamp, apply};
-use pando_tests::rules::load::Load;
+use pando_tests::rules::load::{Load, pool};
 use pando_tests::rules::names::{change_name, observation_name};
 use pando_tests::rules::sizes::{CONSTANT, LINEAR};
 use pando_tests::rules::specs::{nested, path, permanent, process, tree, written};
@@ -58,6 +58,7 @@ fn main() {
     assert_eq!(kinds.len(), KINDS, "each kind has a case: {kinds:?}");
     if let Some(mut criterion) = criterion {
         at_two_sizes(&mut criterion);
+        in_a_fleet(&mut criterion);
         criterion.final_summary();
     }
 }
@@ -76,6 +77,30 @@ fn at_two_sizes(criterion: &mut Criterion) {
         }
     }
     group.finish();
+}
+
+/// Measures the rules' share of the row `fleet-loss`: 100 of 1,000 nodes are lost, and each has 20 children.
+fn in_a_fleet(criterion: &mut Criterion) {
+    let fleet = LazyCell::new(|| {
+        let mut load = Load::new(&[10_000; 1_000]);
+        for number in 0..20 {
+            load.apply(tree(&format!("t{number}"), |_| {}, vec![pool("pool", 1_000, |_, _| {})]));
+            load.advance(Duration::from_secs(1));
+        }
+        for child in load.running().map(ToString::to_string).collect::<Vec<_>>() {
+            load.step(load.ready(&child));
+        }
+        load
+    });
+    let routine = |mut load: Load| {
+        (1..=100).for_each(|number| load.step(load.loss(&format!("n{number}"))));
+        load.advance(Duration::from_secs(1));
+        assert_eq!(load.running().count(), 20_000, "all children are assigned again");
+        load
+    };
+    criterion.benchmark_group("fleet").sample_size(10).bench_function("loss of 100 nodes", |bencher| {
+        bencher.iter_batched(|| (*fleet).clone(), routine, BatchSize::PerIteration);
+    });
 }
 
 // Without a catch-all: whoever adds a variant is sent here, and to the cases.
