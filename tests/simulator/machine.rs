@@ -22,8 +22,6 @@ use crate::{c_library, obituaries};
 
 /// The wall clock at the start of a run: 2030-01-01.
 pub const FIRST_WALL_MS: u64 = 1_893_456_000_000;
-/// The rules of the last release.
-const RELEASED_RULES: u32 = 6;
 /// The service manager waits this long before it starts a node again.
 const RESTART_MS: u64 = 100;
 /// A node that wakes up after its lease must kill a hung guard within this many milliseconds. Its timers stand still
@@ -89,7 +87,7 @@ impl Machine {
             "--http=off".to_owned(),
         ];
         let config = Arguments::parse_from(flags).check().expect("correct flags");
-        let rules = if setup.begins_older { RELEASED_RULES } else { config.rules };
+        let rules = setup.first_rules;
         Self {
             index,
             hardware: setup.machines[index],

@@ -8,13 +8,16 @@ use crate::random::Random;
 /// The latest end of a written fault, in milliseconds.
 const LATEST_END_MS: u64 = 600_000;
 
+/// The rules of the last two releases.
+const RELEASED_RULES: [u32; 2] = [6, 7];
+
 /// The shape of a cluster. The voters come first. The last machine is an agent that may be made a voter.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub voters: usize,
     pub machines: Vec<Hardware>,
-    /// Whether nodes begin with the rules of the last release. Each gets the newest rules with its next start.
-    pub begins_older: bool,
+    /// The rules that the nodes know at first. Each gets the newest rules with its next start.
+    pub first_rules: u32,
     /// A small log makes voters take and send snapshots.
     pub log_bytes: u64,
 }
@@ -42,7 +45,10 @@ impl Setup {
             sync_ms: random.pick(&[1, 2, 8]),
         });
         let machines = machines.collect();
-        Self { voters, machines, begins_older: random.percent(20), log_bytes: random.pick(&[2 << 10, 64 << 20]) }
+        let begins_older = random.percent(20);
+        let log_bytes = random.pick(&[2 << 10, 64 << 20]);
+        let first_rules = if begins_older { random.pick(&RELEASED_RULES) } else { pando_supervision::RULES };
+        Self { voters, machines, first_rules, log_bytes }
     }
 }
 

@@ -13,13 +13,17 @@ use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_dead
 use pando_tests::invariants;
 use pando_tests::mail::sim::at;
 use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::{budget, path, permanent, tree};
+use pando_tests::rules::specs::{budget, path, permanent, tree, written};
 use pando_tests::rules::world::World;
-use pando_tests::rules::{generator, policies};
+use pando_tests::rules::{generator, jobs, on_demand, outages, planned, policies};
 
 fn empty() -> World {
+    empty_with_rules(RULES)
+}
+
+fn empty_with_rules(version: u32) -> World {
     let mut world = World::unraised();
-    world.command(Command::RaiseRules(RULES));
+    world.command(Command::RaiseRules(version));
     world.join("n1", 100, &[]);
     world.join("new", 100, &[]);
     world
@@ -120,6 +124,65 @@ fn budgets_history_and_stops_are_kept_and_incarnations_continue_far_above() {
     assert!(new.sim.cluster.nodes.keys().eq(empty().sim.cluster.nodes.keys()));
 }
 
+/// A cluster with these rules, and with a pool on every node.
+fn with_pool_on_every_node(version: u32) -> Cluster {
+    let mut world = empty_with_rules(version);
+    world.apply(&written("name = 't'", &[("exporter", "count = 'every_node'")]));
+    world.sim.cluster
+}
+
+fn runs_on_both_nodes(world: &World) -> bool {
+    world.run("/t/exporter/n1").is_some() && world.run("/t/exporter/new").is_some()
+}
+
+/// Restores a backup of version 7 into a cluster with these rules.
+fn restored_pool(version: u32) -> World {
+    let mut world = empty_with_rules(version);
+    steps(&with_pool_on_every_node(7)).iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    world
+}
+
+pub fn story_of_a_pool_on_every_node() -> Vec<(Stamp, Command)> {
+    restored_pool(RULES).sim.log
+}
+
+#[test]
+fn a_pool_on_every_node_starts_with_the_restore() {
+    assert!(runs_on_both_nodes(&restored_pool(RULES)));
+}
+
+#[test]
+fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_raised() {
+    let mut world = restored_pool(7);
+    assert!(world.run("/t/exporter/n1").is_none(), "voters of the release apply the same log");
+    force(&mut world, Command::RaiseRules(RULES)).unwrap();
+    assert!(runs_on_both_nodes(&world));
+}
+
+#[test]
+fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
+    let mut world = busy();
+    tree_steps(&with_pool_on_every_node(7), "t").iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    assert!(world.run("/t/exporter/n1").is_none());
+    change(&mut world, Change::Start(path("/t"))).unwrap();
+    assert!(runs_on_both_nodes(&world));
+}
+
+/// News about a node makes the rules look at all work that depends on nodes. After a restore, they must find none.
+fn assert_no_work_is_left(world: &World) {
+    let before = &world.sim.cluster;
+    let mut after = before.clone();
+    for (name, node) in &before.nodes {
+        let session = node.current.unwrap();
+        let news = Command::NodeKnows { node: name.clone(), session, rules: RULES + 1, enforces: None };
+        apply(&mut after, Stamp { at: before.head.now, wall: 0 }, news);
+    }
+    let runs = |cluster: &Cluster| -> Vec<(Path, bool)> {
+        cluster.members.iter().map(|(path, member)| (path.clone(), member.run().is_some())).collect()
+    };
+    assert_eq!(runs(before), runs(&after));
+}
+
 #[test]
 fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused() {
     let mut old = Story::new(&["n1", "n2"], 2, |_| {});
@@ -136,11 +199,15 @@ fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused(
 
 #[test]
 fn the_states_of_generated_sequences_can_be_restored() {
-    let count = if pando_tests::rules::is_long_run() { 300 } else { 12 };
+    let count = if pando_tests::rules::is_long_run() { 600 } else { 24 };
     for seed in 1..=count {
-        let sequence = match seed % 4 {
+        let sequence = match seed % 8 {
             0 => generator::run(seed, 150),
             1 => policies::run(seed, 150),
+            4 => planned::run(seed, 150),
+            5 => on_demand::run(seed, 150),
+            6 => outages::run(seed, 150),
+            7 => jobs::run(seed, 150),
             _ => generator::run_upgraded(seed, 150, 0),
         };
         let log = sequence.unwrap().log;
@@ -150,6 +217,7 @@ fn the_states_of_generated_sequences_can_be_restored() {
             if index % 5 == 4 {
                 println!("seed {seed}, command {index}");
                 let mut world = restored(&state);
+                assert_no_work_is_left(&world);
                 world.sim.now = world.sim.now.max(next_deadline(&world.sim.cluster).unwrap_or_default());
                 force(&mut world, Command::Tick).unwrap();
             }

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 14] = [
+const STORIES: [(&str, Story); 15] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -46,6 +46,7 @@ const STORIES: [(&str, Story); 14] = [
     ("jobs", crate::jobs::story),
     ("tokens", crate::access::story),
     ("restore", super::backups::story),
+    ("restore_every_node", super::backups::story_of_a_pool_on_every_node),
 ];
 
 #[test]

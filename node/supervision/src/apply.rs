@@ -19,7 +19,7 @@ use crate::tree::dependencies::advance_gates;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollouts::advance_rollouts;
 use crate::tree::specs::SpecOrigin;
-use crate::versions::{RULES_3, RULES_7};
+use crate::versions::{RULES_3, RULES_7, RULES_8};
 
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
@@ -145,6 +145,8 @@ impl Transition<'_> {
             if ends_legacy_mail {
                 self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
             }
+            // A restore under older rules has left the pools on every node empty.
+            self.nodes_changed |= version >= RULES_8;
             self.reindex_drained();
             self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
         }

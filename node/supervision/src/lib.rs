@@ -55,4 +55,4 @@ pub use nodes::desired;
 pub use state::cluster;
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.
-pub const RULES: u32 = versions::RULES_7;
+pub const RULES: u32 = versions::RULES_8;

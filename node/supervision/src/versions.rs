@@ -19,6 +19,8 @@ pub const RULES_5: u32 = 5;
 pub const RULES_6: u32 = 6;
 /// The version that brought cluster ids, children that keep running during an outage, keys, and the present rule for failed messages.
 pub const RULES_7: u32 = 7;
+/// The version that starts the pools on every node after a restore.
+pub const RULES_8: u32 = 8;
 
 impl Cluster {
     /// Whether the cluster follows the rules of this version, or newer ones.

@@ -17,6 +17,7 @@ use crate::state::cluster::Cluster;
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 /// An unfinished restore gives its memory back after this time without a step.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -62,6 +63,8 @@ impl Transition<'_> {
         *self.cluster = merged(saved, take(self.cluster));
         self.counted.clear();
         self.room_changed = true;
+        // The backup was saved without nodes, so its pools on every node are empty.
+        self.nodes_changed |= self.cluster.follows(RULES_8);
         let text =
             format!("a backup with {} was restored", quantity(self.cluster, self.cluster.trees.len(), "[tree|trees]"));
         self.event(EventKind::BackupRestored, None, None, text);
