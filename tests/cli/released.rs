@@ -1,27 +1,27 @@
 //! Data that a released build wrote opens completely, and programs that were written for one keep working.
 
+mod answers;
+mod archive;
+mod grove;
+mod rows;
 mod second;
+mod stored;
+mod third;
 
-use std::fs;
 use std::process::Command;
 
-use openraft::{EntryPayload, RaftLogReader};
-use pando_node::raft::types::Types;
-use pando_node::storage::log::{LogOptions, LogStore};
-use pando_node::storage::snapshot::SnapshotStore;
 use pando_protocol::mail::Letters;
 use pando_supervision::mail::report::{Page, dead_letters, mailboxes};
-use pando_supervision::{Cluster, RULES, apply, report};
-use pando_tests::cluster::{SOON, path};
-use pando_tests::namespace;
+use pando_supervision::{RULES, report};
+use pando_tests::cluster::{Cluster, Options, SOON, path, repository};
 use pando_tests::wait::{wait_until, wait_until_blocking};
-use serde_json::{Value, json};
-use tempfile::TempDir;
+use pando_tests::{namespace, needs};
+use serde_json::json;
 
+use self::archive::{shown, states_from, unpacked};
+use self::rows::assert_holds;
+use super::Ran;
 use super::dev::{Dev, run};
-
-/// These fields depend on the moment of the question, and not only on what is stored.
-const MOMENTARY: [&str; 5] = ["uptime_ms", "live", "oldest_ms", "blocked", "waiting"];
 
 #[tokio::test]
 async fn each_voter_holds_what_the_first_release_showed() {
@@ -70,76 +70,50 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
 }
 
 #[tokio::test]
-async fn the_programs_of_both_releases_still_work() {
-    let cluster = super::one_node().await;
-    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(RULES)).await;
+async fn the_programs_of_the_first_two_releases_still_work() {
+    let cluster = node_with_current_rules().await;
     for (program, tree, read) in [
         (env!("CARGO_BIN_EXE_outside-d9f8942"), "first", "event: supervisor_started"),
         (env!("CARGO_BIN_EXE_outside-32b8368"), "second", "log of n1: got first"),
     ] {
         let ran = Command::new(program).arg(cluster.folder().join("admin")).arg(cluster.address("n1")).output();
         let expected = format!("known: false\nreply: SECOND\n{read}\nno such path: /{tree}/none\n");
-        assert_eq!(super::Ran::of(&ran.unwrap()).with_code(0).stdout, expected);
+        assert_eq!(Ran::of(&ran.unwrap()).with_code(0).stdout, expected);
     }
 }
 
-fn unpacked(release: &str) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = format!("{}/fixtures/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    assert!(
-        Command::new("tar")
-            .args(["--no-same-owner", "-xzf", &archive])
-            .current_dir(&folder)
-            .status()
-            .unwrap()
-            .success()
-    );
-    folder
+#[tokio::test]
+async fn the_rust_program_of_the_third_release_still_works() {
+    let cluster = node_with_current_rules().await;
+    let mut program = Command::new(env!("CARGO_BIN_EXE_outside-941eb369"));
+    program.arg(cluster.folder().join("admin")).arg(cluster.address("n1"));
+    assert_eq!(Ran::of(&program.output().unwrap()).with_code(0).stdout, "every check has passed\n");
 }
 
-/// The JSON values in a file of `said/`.
-fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
-    let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
-    serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
-}
-
-/// Loads the snapshot of a voter, and applies its log. Returns each state from this event on.
-async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluster> {
-    let mut states = Vec::new();
-    let data = folder.path().join("data").join(node).join("data");
-    let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
-    let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
-    let entries = RaftLogReader::<Types>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
-    for entry in entries.await.unwrap() {
-        let EntryPayload::Normal(sealed) = entry.payload else { continue };
-        let batch = sealed.open().unwrap();
-        for command in batch.commands {
-            apply(&mut state, batch.stamp, command);
-        }
-        if state.last_event() >= event {
-            states.push(state.clone());
-        }
+#[tokio::test]
+async fn the_python_program_of_the_third_release_still_works() {
+    if !needs::programs(&["python3"]) {
+        return;
     }
-    states
+    let mut cluster = node_with_current_rules().await;
+    let python = |role: &str| {
+        let mut command = Command::new("python3");
+        command.arg("-B").arg(repository().join("tests/outside/941eb369.py")).arg(role);
+        command.env("PYTHONPATH", repository().join("protocol/python"));
+        command
+    };
+    let spec = Ran::of(&python("spec").output().unwrap()).with_code(0).stdout;
+    super::spec_file(&cluster, "python.json", &spec);
+    cluster.done(&["apply", "python.json", "--wait"]);
+
+    let token = super::pando(&cluster, "token create outside --role producer").with_code(0).stdout;
+    let mut client = python("client");
+    client.env("PANDO_URLS", format!("http://{}", cluster.node("n1").http().unwrap())).env("PANDO_TOKEN", token.trim());
+    assert_eq!(Ran::of(&client.output().unwrap()).with_code(0).stdout, "every check has passed\n");
 }
 
-/// Checks that `now` has everything that `then` had. It may have further fields.
-fn assert_holds(place: &str, now: &Value, then: &Value) {
-    match (now, then) {
-        (Value::Object(now), Value::Object(then)) => {
-            for (key, then) in then {
-                let is_count = key == "waiting" && then.is_number();
-                if is_count || !MOMENTARY.contains(&key.as_str()) {
-                    assert_holds(&format!("{place}.{key}"), &now[key], then);
-                }
-            }
-        }
-        (Value::Array(now), Value::Array(then)) => {
-            assert_eq!(now.len(), then.len(), "{place}");
-            for (at, (now, then)) in now.iter().zip(then).enumerate() {
-                assert_holds(&format!("{place}[{at}]"), now, then);
-            }
-        }
-        _ => assert_eq!(now, then, "{place}"),
-    }
+async fn node_with_current_rules() -> Cluster {
+    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(RULES)).await;
+    cluster
 }

@@ -1,4 +1,4 @@
-//! The structs and variants of release 32b8368 that a program can build only with a literal. If this file does not compile,
+//! The released structs and variants that a program can build only with a literal. If this file does not compile,
 //! one of them has gained or lost a field, which breaks such programs. Add a new type or variant instead.
 
 use pando_protocol::*;
@@ -14,6 +14,7 @@ macro_rules! literals {
     };
 }
 
+// Release 32b8368 has these.
 literals! {
     added::Feature { since name }
     added::Field { number kind feature }
@@ -190,4 +191,30 @@ literals! {
     worker::ToWorker::Error { error }
     worker::WorkerError::Connect { path source }
     worker::WorkerError::Io { what source }
+}
+
+// Release 941eb369 adds these.
+literals! {
+    backup::TreeStep::Add { after piece }
+    backup::TreeStep::Begin { rules age_seconds }
+    backup::TreeStep::Finish { pieces }
+    child::Request::Ask { to message options }
+    child::Request::Send { to messages when }
+    child::Response::Reply { id reply }
+    deploy::Move { path from to }
+    deploy::PlannedChange::FilesFetched { node runs problem }
+    deploy::PlannedChange::RevertKeepingSizes { tree to leftover }
+    files::FileCall::Prepare { child spec }
+    mail::Word::RetryAfter { error after }
+    message::Call::Certificate { node new }
+    message::Change::DeleteStates { from keys }
+    message::Found::Keys { keys summary }
+    message::Query::Key { of key }
+    message::Query::Keys { of after limit whole }
+    message::Query::Spec { tree number with_secrets }
+    operation::Operation::DeleteStates { from keys }
+    session::Observation::Rechecked { path incarnation failure }
+    token::TokenChange::RevokeCertificates { name now }
+    worker::FromWorker::DoneWith { id effects }
+    worker::FromWorker::RetryAfter { id error after }
 }

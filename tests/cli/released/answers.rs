@@ -1,0 +1,46 @@
+//! Asks a stored state or a running cluster, and gives the answers in the form that the files of `said/` have.
+
+use pando_node::api::reports;
+use pando_protocol::client::Client;
+use pando_protocol::json::{DeadLetterJson, MessageJson};
+use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use pando_protocol::spec_file::to_toml;
+use pando_supervision::Cluster;
+use pando_tests::cluster::SOON;
+use pando_tests::wait::wait_until;
+use serde_json::{Value, json};
+
+/// Something that answers queries.
+pub trait Answers {
+    async fn ask(&self, query: Query) -> Value;
+}
+
+impl Answers for Cluster {
+    async fn ask(&self, query: Query) -> Value {
+        plain(reports::find(self, query).unwrap())
+    }
+}
+
+impl Answers for Client {
+    async fn ask(&self, query: Query) -> Value {
+        let call = Call::Read { query, freshness: Freshness::Linearizable };
+        let read = async || self.call(call.clone(), SOON).await;
+        let is_confirmed = |reply: &Result<_, _>| matches!(reply, Ok(Reply::Found { view, .. }) if view.confirmed);
+        let Ok(Reply::Found { found, .. }) = wait_until("a confirmed answer", SOON, read, is_confirmed).await else {
+            unreachable!()
+        };
+        plain(found)
+    }
+}
+
+/// The content of an answer, as the command line shows it.
+fn plain(found: Found) -> Value {
+    match found {
+        Found::DeadLetters { letters, .. } => json!(DeadLetterJson::list(letters)),
+        Found::Messages(messages) => json!(MessageJson::list(messages)),
+        Found::Keys { keys, .. } => json!(keys),
+        Found::Spec(spec) => json!(to_toml(&spec)),
+        Found::ClusterId(id) => json!(id.map(|id| id.to_string())),
+        other => json!(other).as_object().unwrap().values().next().unwrap().clone(),
+    }
+}

@@ -1,0 +1,57 @@
+//! Reads the archives in `tests/fixtures/released/`.
+
+use std::fs;
+use std::process::Command;
+
+use openraft::{EntryPayload, RaftLogReader};
+use pando_node::raft::types::Types;
+use pando_node::storage::log::{LogOptions, LogStore};
+use pando_node::storage::snapshot::SnapshotStore;
+use pando_supervision::{Cluster, apply};
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub fn unpacked(release: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let archive = format!("{}/fixtures/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(
+        Command::new("tar")
+            .args(["--no-same-owner", "-xzf", &archive])
+            .current_dir(&folder)
+            .status()
+            .unwrap()
+            .success()
+    );
+    folder
+}
+
+/// The JSON values in a file of `said/`.
+pub fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
+    let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
+    serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
+}
+
+/// The rows in a file of `said/` that holds one list.
+pub fn shown_rows(folder: &TempDir, name: &str) -> Vec<Value> {
+    shown(folder, name)[0].as_array().unwrap().clone()
+}
+
+/// Loads the snapshot of a voter, and applies its log. Returns each state from this event on.
+pub async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluster> {
+    let mut states = Vec::new();
+    let data = folder.path().join("data").join(node).join("data");
+    let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
+    let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
+    let entries = RaftLogReader::<Types>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
+    for entry in entries.await.unwrap() {
+        let EntryPayload::Normal(sealed) = entry.payload else { continue };
+        let batch = sealed.open().unwrap();
+        for command in batch.commands {
+            apply(&mut state, batch.stamp, command);
+        }
+        if state.last_event() >= event {
+            states.push(state.clone());
+        }
+    }
+    states
+}

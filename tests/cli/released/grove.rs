@@ -1,0 +1,154 @@
+//! Runs `pando dev` on the data folder or the backup of a release. The data names fixed ports, so a test needs its own network.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+
+use pando_protocol::client::Client;
+use pando_protocol::client::identity::Identity;
+use pando_protocol::message::Query;
+use pando_supervision::RULES;
+use pando_tests::cluster::SOON;
+use pando_tests::wait::{wait_until, wait_until_blocking};
+use pando_tests::{namespace, needs};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::super::Ran;
+use super::super::dev::{Dev, run};
+use super::answers::Answers;
+use super::archive::shown;
+use super::rows::{assert_holds, path_of, text_of, without};
+
+/// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
+pub fn has_own_network() -> bool {
+    if namespace::is_inside() {
+        namespace::raise_loopback();
+        return true;
+    }
+    // The services of the released trees are Python programs.
+    if needs::programs(&["python3"]) {
+        namespace::run_again(&["--net"]);
+    }
+    false
+}
+
+/// A running cluster that uses the current rules.
+pub struct Grove<'f> {
+    /// The unpacked archive.
+    pub folder: &'f TempDir,
+    /// The admin's client.
+    pub client: Client,
+    /// The address of the HTTP API of one node.
+    pub http: String,
+    dev: Dev,
+}
+
+impl<'f> Grove<'f> {
+    /// Starts the cluster of the data folder, and checks its voters and events.
+    pub fn open(folder: &'f TempDir) -> Self {
+        let identities = "data/identities/n1 data/identities/n2 data/identities/n3 data/identities/admin";
+        run(folder.path(), &format!("certs renew --ca data/ca {identities}")).with_code(0);
+        let grove = Self::start(folder, "data");
+        let status = grove.pando("cluster status --output json").json();
+        let then = shown(folder, "cluster.json").remove(0);
+        assert_eq!(status["cluster"], then["cluster"]);
+        assert_holds("voters", &status["voters"], &without(&then["voters"], &["lag"]));
+        let events = shown(folder, "events.json");
+        let now = grove.pando("events --after 0 --output json").json_lines();
+        assert_holds("events", &json!(now[..events.len()]), &json!(events));
+        grove
+    }
+
+    /// Restores the backup into a new cluster. That cluster has the old CA, so it can judge the old certificates.
+    pub fn restore(folder: &'f TempDir) -> Self {
+        let authority = folder.path().join("new/ca");
+        fs::create_dir_all(&authority).unwrap();
+        for file in ["ca.key", "ca.pem"] {
+            fs::copy(folder.path().join("data/ca").join(file), authority.join(file)).unwrap();
+        }
+        let grove = Self::start(folder, "new");
+        let summary = grove.pando("cluster snapshot inspect said/backup.pando --output json").json();
+        assert_holds("backup", &summary, &shown(folder, "backup.json")[0]);
+        grove.pando("cluster snapshot restore said/backup.pando");
+        grove
+    }
+
+    fn start(folder: &'f TempDir, data: &str) -> Self {
+        let dev = Dev::start(folder.path(), &format!("dev --data {data}"));
+        let status = || run(folder.path(), "cluster status --output json").with_code(0).json();
+        wait_until_blocking("the current rules", SOON, status, |status| status["rules"] == RULES);
+        let data = folder.path().join(data);
+        let nodes = nodes_of(&data);
+        let endpoints = nodes.iter().map(|node| format!("127.0.0.1:{}", node["port"])).collect();
+        let client = Client::new(Identity::load(&data.join("identities/admin")).unwrap(), endpoints).unwrap();
+        Self { folder, client, http: format!("127.0.0.1:{}", nodes[0]["http"]), dev }
+    }
+
+    /// Runs `pando`, which must succeed.
+    #[track_caller]
+    pub fn pando(&self, line: &str) -> Ran {
+        run(self.folder.path(), line).with_code(0)
+    }
+
+    /// Waits until every member has its old state and every service answers. Checks that no ending was lost.
+    pub async fn assert_runs_as_before(&self) {
+        let expected = states(&shown(self.folder, "tree.json")[0]);
+        let present = async || states(&self.client.ask(Query::Tree(None)).await);
+        let missing = async || {
+            let now = present().await;
+            expected.iter().filter(|row| !now.contains(row)).collect::<Vec<_>>()
+        };
+        wait_until("these members to have their old states", SOON, missing, Vec::is_empty).await;
+        let is_same =
+            |now: &Vec<String>| now.len() == expected.len() && with_fixed_order(now).eq(with_fixed_order(&expected));
+        wait_until("the old members in their order, and no others", SOON, present, is_same).await;
+        for member in shown(self.folder, "history.jsonl") {
+            let now = self.client.ask(Query::History(path_of(&member, "path"))).await;
+            let endings = member["history"].as_array().unwrap().iter();
+            // A new stop may have been merged into the last one.
+            for ending in endings.filter(|row| row["cause"]["class"] != "stopped") {
+                assert!(now.as_array().unwrap().contains(ending), "{ending:#}");
+            }
+        }
+        for service in shown(self.folder, "where.jsonl") {
+            let address = text_of(&service["where"][0], "service");
+            let answer = || get(TcpStream::connect(address)?, "/", "");
+            _ = wait_until_blocking(address, SOON, answer, |answer| {
+                answer.as_ref().is_ok_and(|text| text.contains("200 OK"))
+            });
+        }
+    }
+
+    /// Stops the cluster in order.
+    pub fn stop(mut self) {
+        self.dev.interrupt(self.folder.path());
+    }
+}
+
+/// Sends an HTTP request with these further header lines, and returns the whole answer.
+pub fn get(mut stream: TcpStream, target: &str, headers: &str) -> io::Result<String> {
+    stream.set_read_timeout(Some(SOON))?;
+    let request = format!("GET {target} HTTP/1.0\r\nHost: {}\r\n{headers}\r\n", stream.peer_addr()?);
+    stream.write_all(request.as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+/// The path, the state and the restarts of each row of a tree.
+fn states(tree: &Value) -> Vec<String> {
+    let rows = tree.as_array().unwrap().iter();
+    rows.map(|row| format!("{} {} {}", text_of(row, "path"), text_of(row, "state"), row["restarts"])).collect()
+}
+
+/// Leaves out the children of the pools on every node. They are listed in the order in which their nodes came up.
+fn with_fixed_order(states: &[String]) -> impl Iterator<Item = &String> {
+    states.iter().filter(|state| !state.contains("/exporter/"))
+}
+
+fn nodes_of(data: &Path) -> Vec<Value> {
+    let layout: Value = serde_json::from_slice(&fs::read(data.join("dev.json")).unwrap()).unwrap();
+    layout["nodes"].as_array().unwrap().clone()
+}

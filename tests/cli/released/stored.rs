@@ -1,0 +1,97 @@
+//! Compares a cluster with the files of `said/` that every release since 32b8368 has.
+
+use pando_protocol::message::Query;
+use pando_protocol::token::TokenHash;
+use pando_supervision::{Cluster, report};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::answers::Answers;
+use super::archive::{shown, shown_rows, states_from};
+use super::rows::{assert_holds, path_of, text_of, without};
+
+/// Checks the events, trees, histories and services of a stopped voter. Returns its state after the last shown event.
+pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
+    let events = shown(folder, "events.json");
+    let state = states_from(folder, node, events.len() as u64).await.remove(0);
+    let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
+    assert_holds("events", &json!(rows), &json!(events));
+    let tree = without(&shown(folder, "tree.json")[0], &["restart_rate", "verdict"]);
+    assert_holds("tree", &state.ask(Query::Tree(None)).await, &tree);
+    for member in shown(folder, "history.jsonl") {
+        assert_eq!(state.ask(Query::History(path_of(&member, "path"))).await, member["history"]);
+    }
+    for service in shown(folder, "where.jsonl") {
+        let rows = state.ask(Query::Where(Some(path_of(&service, "path")))).await;
+        assert_holds("where", &rows, &without(&service["where"], &["ports"]));
+    }
+    state
+}
+
+/// Checks everything that does not change by itself: messages, dead letters, schedules, tokens and kept specs.
+pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
+    for letter in shown_rows(folder, "dead-letters.json") {
+        let query = Query::DeadLetter { of: path_of(&letter, "mailbox"), id: text_of(&letter, "id").into() };
+        assert_holds("letter", &cluster.ask(query).await[0], &letter);
+    }
+    for message in shown_rows(folder, "messages.json") {
+        let query = Query::Message { of: path_of(&message, "mailbox"), id: text_of(&message, "id").into() };
+        assert_holds("message", &cluster.ask(query).await[0], &message);
+    }
+    assert_timetable(folder, cluster).await;
+    assert_tokens(folder, cluster).await;
+    for tree in shown(folder, "specs.jsonl") {
+        assert_holds("specs", &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await, &tree["specs"]);
+    }
+}
+
+/// Checks the counters of the mailboxes. `changing` gets the present and the shown row, and names further fields to leave out.
+pub async fn assert_mailboxes(
+    folder: &TempDir,
+    cluster: &impl Answers,
+    changing: impl Fn(&Value, &Value) -> Vec<&'static str>,
+) {
+    let mailboxes = cluster.ask(Query::Mailboxes(None)).await;
+    let mailboxes = mailboxes.as_array().unwrap();
+    let shown = shown_rows(folder, "mailbox.json");
+    assert_eq!(mailboxes.len(), shown.len());
+    for (now, then) in mailboxes.iter().zip(&shown) {
+        let mut left_out = vec!["workers", "enqueued_per_minute", "done_per_minute", "next", "last"];
+        left_out.extend(changing(now, then));
+        assert_holds(text_of(then, "path"), now, &without(then, &left_out));
+    }
+}
+
+async fn assert_timetable(folder: &TempDir, cluster: &impl Answers) {
+    let timetable = shown(folder, "schedule.json").remove(0);
+    for mailbox in cluster.ask(Query::Mailboxes(None)).await.as_array().unwrap() {
+        let part = |key: &str| -> Value {
+            let rows = timetable[key].as_array().unwrap().iter();
+            rows.filter(|row| row["mailbox"] == mailbox["path"]).cloned().collect()
+        };
+        let query = Query::Scheduled { of: path_of(mailbox, "path"), after: (0, 0), limit: 100, whole: true };
+        assert_holds("scheduled", &cluster.ask(query).await, &part("messages"));
+        // The command line has sorted the schedules by their next times.
+        let sorted = |schedules: &Value| {
+            let mut rows = schedules.as_array().unwrap().clone();
+            rows.sort_by_key(|row| row["cron"].to_string());
+            without(&json!(rows), &["next", "last"])
+        };
+        assert_holds("schedules", &sorted(&mailbox["schedules"]), &sorted(&part("schedules")));
+    }
+}
+
+async fn assert_tokens(folder: &TempDir, cluster: &impl Answers) {
+    let mut tokens = shown_rows(folder, "tokens.json");
+    assert_holds("tokens", &cluster.ask(Query::AllTokens).await, &json!(tokens));
+    // Older clients cannot read the role of an operator.
+    for token in tokens.iter_mut().filter(|token| token["role"] == "operator") {
+        token["role"] = json!("admin");
+    }
+    assert_holds("tokens for older clients", &cluster.ask(Query::Tokens(None)).await, &json!(tokens));
+    for token in shown(folder, "token-secrets.jsonl") {
+        let found = cluster.ask(Query::Tokens(Some(TokenHash::of(text_of(&token, "token"))))).await;
+        let is_revoked = text_of(&token, "name").starts_with("revoked");
+        assert_eq!(found[0]["name"], if is_revoked { Value::Null } else { token["name"].clone() });
+    }
+}

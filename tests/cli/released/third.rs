@@ -1,0 +1,80 @@
+//! The data folder and the backup of release 941eb369.
+
+mod content;
+mod working;
+
+use std::fs;
+
+use pando_protocol::message::Query;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::answers::Answers;
+use super::archive::{shown, unpacked};
+use super::grove::{Grove, has_own_network};
+use super::rows::{assert_holds, without};
+use super::stored;
+
+/// The trees of the first set are in the snapshots, and those of the second set are only in the log.
+const SETS: [&str; 2] = ["early", "late"];
+const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
+
+#[tokio::test]
+async fn each_voter_holds_what_the_third_release_showed() {
+    let folder = unpacked("941eb369");
+    for node in VOTERS {
+        let state = stored::checked_voter(&folder, node).await;
+        content::assert_kept(&folder, &state).await;
+        assert_eq!(state.ask(Query::ClusterId).await, shown_id(&folder));
+        let tree = state.ask(Query::Tree(None)).await;
+        assert_eq!(content::changed_verdicts(&folder, &tree), [""; 0]);
+        // No time passes for a stopped voter, so it also has its old workers and the old times of its schedules.
+        let mailboxes =
+            without(&shown(&folder, "mailbox.json")[0], &["enqueued_per_minute", "done_per_minute", "bytes"]);
+        assert_holds("mailboxes", &state.ask(Query::Mailboxes(None)).await, &mailboxes);
+        let jobs = state.ask(Query::Jobs(None)).await;
+        for (now, then) in jobs.as_array().unwrap().iter().zip(shown(&folder, "jobs.json")[0].as_array().unwrap()) {
+            // The next time of a paused job moves on each second.
+            if then["paused"] == false {
+                assert_holds("job", now, then);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_folder_of_the_third_release_gives_a_working_cluster() {
+    if !has_own_network() {
+        return;
+    }
+    let folder = unpacked("941eb369");
+    let grove = Grove::open(&folder);
+    assert_eq!(grove.pando("cluster status --output json").json()["id"], shown_id(&folder));
+    for set in SETS {
+        assert!(grove.pando(&format!("logs /jobs-{set}/migrate")).stdout.contains("migrated"));
+    }
+    working::assert_works(&grove).await;
+    grove.stop();
+    for node in VOTERS {
+        let id = fs::read_to_string(folder.path().join(format!("data/{node}/data/cluster.id"))).unwrap();
+        assert_eq!(id.trim(), shown_id(&folder));
+    }
+}
+
+#[tokio::test]
+async fn the_backup_of_the_third_release_gives_a_working_cluster() {
+    if !has_own_network() {
+        return;
+    }
+    let folder = unpacked("941eb369");
+    let grove = Grove::restore(&folder);
+    working::assert_works(&grove).await;
+    // A backup does not hold the id of its cluster.
+    let id = grove.client.ask(Query::ClusterId).await;
+    assert!(id.is_string() && id != shown_id(&folder), "{id}");
+    grove.stop();
+}
+
+fn shown_id(folder: &TempDir) -> Value {
+    shown(folder, "cluster.json")[0]["id"].clone()
+}

@@ -1,0 +1,85 @@
+//! Compares a stopped voter or a running cluster with what release 941eb369 showed. Nothing here changes the cluster.
+
+use std::path::Path;
+
+use pando_protocol::mail::Payload;
+use pando_protocol::message::Query;
+use pando_protocol::spec_file::{ReadOptions, read_sources_from};
+use pando_tests::cluster::path;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::super::answers::Answers;
+use super::super::archive::{shown, shown_rows};
+use super::super::rows::{assert_holds, path_of, text_of, without};
+use super::super::stored;
+use super::SETS;
+
+/// These fields of a job follow the clock.
+pub const TIMES_OF_JOBS: [&str; 2] = ["next", "skipped"];
+
+/// Checks everything that does not change by itself.
+pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
+    stored::assert_content(folder, cluster).await;
+    stored::assert_mailboxes(folder, cluster, changing_counters).await;
+    assert_keys(folder, cluster).await;
+    assert_specs(folder, cluster).await;
+    let jobs = without(&shown(folder, "jobs.json")[0], &TIMES_OF_JOBS);
+    assert_holds("jobs", &cluster.ask(Query::Jobs(None)).await, &jobs);
+    assert_holds("revocations", &cluster.ask(Query::Revocations).await, &shown(folder, "revoked.json")[0]);
+}
+
+/// The verdicts and reasons to wait that the release showed, and that `tree` does not have.
+pub fn changed_verdicts(folder: &TempDir, tree: &Value) -> Vec<String> {
+    let now: Vec<_> = tree.as_array().unwrap().iter().map(outlook).collect();
+    shown_rows(folder, "tree.json").iter().map(outlook).filter(|then| !now.contains(then)).collect()
+}
+
+fn outlook(row: &Value) -> String {
+    let reason = row["waiting"].as_str().unwrap_or_default();
+    // The reason of a cron job ends with its next time, after a comma.
+    let reason = if reason.starts_with("its next time,") { "its next time" } else { reason };
+    format!("{} {} ({reason})", text_of(row, "path"), text_of(row, "verdict"))
+}
+
+fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
+    // The accounts hold replies, and the cluster forgets those after a minute.
+    if text_of(then, "path").ends_with("/accounts") && now["bytes"].as_u64() < then["bytes"].as_u64() {
+        return vec!["bytes"];
+    }
+    Vec::new()
+}
+
+async fn assert_keys(folder: &TempDir, cluster: &impl Answers) {
+    for mailbox in shown(folder, "keys.jsonl") {
+        let query = Query::Keys { of: path_of(&mailbox, "path"), after: String::new(), limit: 100, whole: true };
+        assert_holds("keys", &cluster.ask(query).await, &mailbox["keys"]);
+    }
+    for state in shown(folder, "states.jsonl") {
+        let rows = cluster.ask(Query::Key { of: path_of(&state, "path"), key: text_of(&state, "key").into() }).await;
+        let stored = match rows[0]["state_base64"].as_str() {
+            Some(encoded) => Payload::from_base64(encoded).unwrap(),
+            None => Payload::from(text_of(&rows[0], "state")),
+        };
+        let hex: Vec<_> = stored.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex.concat(), state["hex"], "{state}");
+    }
+    for set in SETS {
+        let deleted = Query::Key { of: path(&format!("/actors-{set}/accounts")), key: "deleted".into() };
+        assert_eq!(cluster.ask(deleted).await, json!([]));
+    }
+}
+
+async fn assert_specs(folder: &TempDir, cluster: &impl Answers) {
+    for tree in shown(folder, "spec-texts.jsonl") {
+        let query = Query::Spec { tree: path_of(&tree, "path").tree(), number: None, with_secrets: true };
+        assert_eq!(cluster.ask(query).await, tree["toml"]);
+        // A user may have saved the text, so it must still mean the same.
+        let text = text_of(&tree, "toml").as_bytes();
+        let sources = read_sources_from("-", text, Path::new("."), &ReadOptions::default()).unwrap();
+        for difference in cluster.ask(Query::Diff(sources.bundle.spec)).await.as_array().unwrap() {
+            // An apply starts a halted update again, even if the spec is the same.
+            assert_eq!(difference["what"], "started", "{difference}");
+        }
+    }
+}

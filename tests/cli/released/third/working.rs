@@ -1,0 +1,184 @@
+//! Uses a running cluster that has the data of release 941eb369.
+
+use std::fs;
+use std::io;
+use std::net::TcpStream;
+use std::process::Command;
+
+use pando_protocol::message::Query;
+use pando_tests::cluster::{SOON, path};
+use pando_tests::wait::wait_until;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use super::super::super::dev::run;
+use super::super::answers::Answers;
+use super::super::archive::shown;
+use super::super::grove::{Grove, get};
+use super::super::rows::{assert_holds, text_of, without};
+use super::{SETS, VOTERS, content};
+
+/// A client address outside the `allow` list of the services. It exists only in the network of the test.
+const STRANGER: &str = "192.0.2.1";
+
+/// Compares the cluster with `said/`, and then lets each kind of stored work go on.
+pub async fn assert_works(grove: &Grove<'_>) {
+    grove.assert_runs_as_before().await;
+    let changed = async || content::changed_verdicts(grove.folder, &grove.client.ask(Query::Tree(None)).await);
+    wait_until("these verdicts", SOON, changed, Vec::is_empty).await;
+    content::assert_kept(grove.folder, &grove.client).await;
+    assert_lists_of_the_command_line(grove);
+    assert_tokens_have_their_rights(grove);
+    assert_only_allowed_clients_are_served(grove).await;
+    for set in SETS {
+        assert_only_the_valid_certificate_works(grove, set);
+        assert_children_are_set_up(grove, set).await;
+        assert_actors_go_on(grove, set).await;
+        assert_jobs_go_on(grove, set).await;
+    }
+    assert_earlier_specs_come_back(grove).await;
+}
+
+fn assert_lists_of_the_command_line(grove: &Grove<'_>) {
+    for (line, file) in [
+        ("job ls", "jobs.json"),
+        ("schedule ls", "schedule.json"),
+        ("token ls", "tokens.json"),
+        ("certs revoked", "revoked.json"),
+    ] {
+        let then = without(&shown(grove.folder, file)[0], &content::TIMES_OF_JOBS);
+        assert_holds(line, &grove.pando(&format!("{line} --output json")).json(), &then);
+    }
+}
+
+fn assert_tokens_have_their_rights(grove: &Grove<'_>) {
+    for token in shown(grove.folder, "token-secrets.jsonl") {
+        let name = text_of(&token, "name");
+        let (kind, own_set) = name.split_once('-').unwrap();
+        let header = format!("Authorization: Bearer {}\r\n", text_of(&token, "token"));
+        for set in SETS {
+            let expected = match kind {
+                "revoked" => "401",
+                "producer" => "403",
+                "team" if set != own_set => "403",
+                _ => "200",
+            };
+            let stream = TcpStream::connect(&grove.http).unwrap();
+            let answer = get(stream, &format!("/v1/tree/deploy-{set}"), &header).unwrap();
+            assert_eq!(answer.split(' ').nth(1), Some(expected), "{name} reads /deploy-{set}: {answer}");
+        }
+    }
+}
+
+async fn assert_only_allowed_clients_are_served(grove: &Grove<'_>) {
+    assert!(Command::new("ip").args(["address", "add", STRANGER, "dev", "lo"]).status().unwrap().success());
+    for service in shown(grove.folder, "where.jsonl") {
+        let answer = get_as_stranger(text_of(&service["where"][0], "service")).await;
+        let is_served = answer.as_ref().is_ok_and(|text| text.contains("200 OK"));
+        let has_allow_list = text_of(&service, "path").starts_with("/deploy-");
+        assert_eq!(is_served, !has_allow_list, "{}: {answer:?}", service["path"]);
+    }
+}
+
+async fn get_as_stranger(address: &str) -> io::Result<String> {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(format!("{STRANGER}:0").parse().unwrap()).unwrap();
+    let stream = socket.connect(address.parse().unwrap()).await?.into_std()?;
+    stream.set_nonblocking(false)?;
+    get(stream, "/", "")
+}
+
+fn assert_only_the_valid_certificate_works(grove: &Grove<'_>, set: &str) {
+    let run_as =
+        |name: &str, line: &str| run(grove.folder.path(), &format!("--identity said/identities/{name}-{set} {line}"));
+    run_as("olga", "tree").with_code(0);
+    assert!(run_as("olga", "delete groups").stderr.contains("yours has the role operator"));
+    assert!(run_as("gone", "tree").with_code(4).stderr.contains("was revoked"));
+}
+
+/// Checks the variables and files that the processes have got, and the nodes of the pool on every node.
+async fn assert_children_are_set_up(grove: &Grove<'_>, set: &str) {
+    assert_web_runs(grove, set, "1.4", 2).await;
+    wait_for_file(grove, &format!("/site-{set}/shipped"), "conf/app.ini", &format!("version = second of {set}")).await;
+    for node in VOTERS {
+        let exporter = row(grove, &format!("/deploy-{set}/exporter/{node}")).await;
+        assert_eq!(exporter["node"], node);
+        assert_variables(&exporter, &["REGION=north"]);
+    }
+}
+
+/// Checks the pool whose version and size came from the variables of its spec.
+async fn assert_web_runs(grove: &Grove<'_>, set: &str, version: &str, workers: usize) {
+    for number in 0..workers {
+        let worker = format!("/deploy-{set}/web/{number}");
+        // This file is a symbolic link in the archive.
+        let row = wait_for_file(grove, &worker, "public/index.html", &format!("site {version} of {set}")).await;
+        assert_variables(&row, &["REGION=north", &format!("VERSION={version}"), &format!("FROM_FILE=read in {set}")]);
+    }
+    let rows = async || grove.client.ask(Query::Where(Some(path(&format!("/deploy-{set}/web"))))).await;
+    wait_until("no further workers", SOON, rows, |rows| rows.as_array().unwrap().len() == workers).await;
+}
+
+async fn assert_actors_go_on(grove: &Grove<'_>, set: &str) {
+    let accounts = format!("/actors-{set}/accounts");
+    assert_eq!(grove.pando(&format!("ask {accounts} --key alice 1")).stdout.trim(), "71");
+    // The state 40 gets the two held messages first, which add 2 and 3.
+    grove.pando(&format!("dead-letters purge {accounts} --id holds --yes"));
+    assert_eq!(grove.pando(&format!("ask {accounts} --key held 0")).stdout.trim(), "45");
+
+    let outbox = format!("/actors-{set}/outbox");
+    grove.pando(&format!("mailbox resume {outbox}"));
+    let look = async || grove.client.ask(Query::Mailboxes(Some(path(&outbox)))).await[0].clone();
+    let mailbox = wait_until("the waiting messages to be done", SOON, look, |row| row["done"] == 2).await;
+    assert_holds(&outbox, &mailbox, &json!({ "waiting": 0, "scheduled": 1, "dead": 1 }));
+}
+
+async fn assert_jobs_go_on(grove: &Grove<'_>, set: &str) {
+    for (verb, job) in [("run", "nightly"), ("resume", "paused")] {
+        let job = format!("/jobs-{set}/{job}");
+        let successes = async || grove.client.ask(Query::Jobs(Some(path(&job)))).await[0]["succeeded"].as_u64();
+        let before = successes().await;
+        grove.pando(&format!("job {verb} {job}"));
+        wait_until(&format!("another success of {job}"), SOON, successes, |now| *now > before).await;
+    }
+}
+
+/// A revert needs the earlier specs with their files and archives. It also ends the halted updates.
+async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
+    for set in SETS {
+        for tree in ["deploy", "site", "spare", "rolling"] {
+            grove.pando(&format!("revert {tree}-{set}"));
+        }
+    }
+    for set in SETS {
+        assert_web_runs(grove, set, "1.0", 1).await;
+        wait_for_file(grove, &format!("/site-{set}/shipped"), "conf/app.ini", &format!("version = first of {set}"))
+            .await;
+        for tree in ["spare", "rolling"] {
+            let pool = format!("/{tree}-{set}/web");
+            wait_until(&pool, SOON, async || row(grove, &pool).await, |row| row["verdict"] == "healthy").await;
+        }
+    }
+}
+
+async fn row(grove: &Grove<'_>, member: &str) -> Value {
+    grove.client.ask(Query::Tree(Some(path(member)))).await[0].clone()
+}
+
+/// Waits until the process of a child has this line as a file in its working folder. Returns the row of the child.
+async fn wait_for_file(grove: &Grove<'_>, child: &str, file: &str, line: &str) -> Value {
+    let look = async || {
+        let row = row(grove, child).await;
+        let text = fs::read_to_string(format!("/proc/{}/cwd/{file}", row["pid"])).unwrap_or_default();
+        (row, text)
+    };
+    let has_line = |(row, text): &(Value, String)| row["state"] == "running" && text.trim_end() == line;
+    wait_until(&format!("{line:?} in {file} of {child}"), SOON, look, has_line).await.0
+}
+
+fn assert_variables(row: &Value, expected: &[&str]) {
+    let environment = fs::read_to_string(format!("/proc/{}/environ", row["pid"])).unwrap();
+    for variable in expected {
+        assert!(environment.split('\0').any(|found| found == *variable), "{} lacks {variable}", row["path"]);
+    }
+}
