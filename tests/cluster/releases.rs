@@ -6,6 +6,7 @@ use std::process::Command;
 use pando_protocol::client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
+use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, path, said, sleepers};
 use pando_tests::overload::{talker, waiting};
 use pando_tests::programs;
@@ -16,6 +17,10 @@ use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
 
 fn second_release() -> PathBuf {
     std::env::var_os("PANDO_SECOND_RELEASE").expect("PANDO_SECOND_RELEASE").into()
+}
+
+fn third_release() -> PathBuf {
+    std::env::var_os("PANDO_THIRD_RELEASE").expect("PANDO_THIRD_RELEASE").into()
 }
 
 fn first_release() -> PathBuf {
@@ -44,6 +49,12 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_first_relea
 #[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
 async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_second_release() {
     upgrade_under_old_and_new_leaders(second_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the third release in PANDO_THIRD_RELEASE; `.ci/long` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_third_release() {
+    upgrade_under_old_and_new_leaders(third_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +92,19 @@ async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restr
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
 async fn a_cluster_that_holds_its_rules_goes_back_to_the_second_release() {
-    let old = second_release().join("pando-node");
+    go_back_to(second_release(), 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the third release in PANDO_THIRD_RELEASE; `.ci/long` builds them"]
+async fn a_cluster_that_holds_its_rules_goes_back_to_the_third_release() {
+    go_back_to(third_release(), 7).await;
+}
+
+/// Upgrades a cluster that holds the rules of this release, uses it, and starts the release again.
+async fn go_back_to(release: PathBuf, version: u32) {
+    let old = release.join("pando-node");
+    let hold = format!("--hold-rules={version}");
     let flags = vec!["--log-size".into(), "1".into()];
     let mut cluster = Cluster::with(Options { program: Some(old.clone()), flags, ..Options::default() }).await;
     cluster
@@ -89,7 +112,7 @@ async fn a_cluster_that_holds_its_rules_goes_back_to_the_second_release() {
             "name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}",
         )
         .await;
-    cluster.node("n1").set_flag("--hold-rules=6");
+    cluster.node("n1").set_flag(&hold);
     for node in ["n1", "n2", "n3"] {
         upgrade(&mut cluster, node).await;
     }
@@ -102,8 +125,11 @@ async fn a_cluster_that_holds_its_rules_goes_back_to_the_second_release() {
     {
         cluster.done(&step.split(' ').collect::<Vec<_>>());
     }
-    assert!(said(&cluster.cli(&["certs", "revoke", "eve"])).1.contains("the cluster uses version 6"));
-    cluster.node("n1").remove_flag("--hold-rules=6");
+    assert_eq!(cluster.status().await.rules, Some(version));
+    if version < 7 {
+        assert!(said(&cluster.cli(&["certs", "revoke", "eve"])).1.contains("the cluster uses version 6"));
+    }
+    cluster.node("n1").remove_flag(&hold);
     for node in ["n3", "n2", "n1"] {
         cluster.node(node).terminate();
         cluster.node(node).wait_for_end();
@@ -178,6 +204,7 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
     wait_until("all messages", SOON, look, |found| matches!(found, Found::Mailboxes(rows) if rows[0].done == sent))
         .await;
     assert!(cluster.node_rows().await.iter().all(|node| node.losses == 0));
+    wait_until("the new rules", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES)).await;
 }
 
 /// A child that keeps crashing and leaves a process behind, so that new nodes report details which old ones do not know.

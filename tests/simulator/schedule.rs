@@ -9,7 +9,7 @@ use crate::random::Random;
 const LATEST_END_MS: u64 = 600_000;
 
 /// The rules of the last two releases.
-const RELEASED_RULES: [u32; 2] = [6, 7];
+const RELEASED_RULES: [u32; 2] = [7, 6];
 
 /// The shape of a cluster. The voters come first. The last machine is an agent that may be made a voter.
 #[derive(Debug, Clone)]
