@@ -1,14 +1,16 @@
 //! Turns an OCI archive, or the output of `docker save`, into a root folder and its settings. All functions block.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
+mod formats;
+
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use oci_spec::image::{Arch, Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Os};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use self::formats::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform, own_architecture};
 use super::archive::Unpacker;
 use crate::guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
 
@@ -31,18 +33,19 @@ pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<()> {
     Unpacker::new(&parts.0, false)?.unpack(archive)?;
     let files = parts.only_image()?;
     let config: ImageConfiguration = parts.json(&files.config)?;
-    if (config.os(), config.architecture()) != (&Os::Linux, &Arch::default()) {
-        let (os, found, own) = (config.os(), config.architecture(), Arch::default());
-        return Err(io::Error::other(format!("it is for {os}/{found}: build it with --platform linux/{own}")));
+    if !config.platform.is_own() {
+        let Platform { os, architecture } = config.platform;
+        let own = own_architecture();
+        return Err(io::Error::other(format!("it is for {os}/{architecture}: build it with --platform linux/{own}")));
     }
     let mut root = Unpacker::new(&folder.join(CONTENT_FOLDER), true)?;
     files.layers.iter().try_for_each(|layer| root.unpack(parts.open(layer)?))?;
-    let process = config.config().clone().unwrap_or_default();
+    let process = config.config.unwrap_or_default();
     let settings = ImageSettings {
-        command: [process.entrypoint(), process.cmd()].into_iter().flatten().flatten().cloned().collect(),
-        env: process.env().clone().unwrap_or_default(),
-        cwd: process.working_dir().clone().unwrap_or_default(),
-        user: process.user().clone().unwrap_or_default(),
+        command: [process.entrypoint, process.cmd].into_iter().flatten().flatten().collect(),
+        env: process.env.unwrap_or_default(),
+        cwd: process.working_dir.unwrap_or_default(),
+        user: process.user.unwrap_or_default(),
     };
     fs::write(folder.join(SETTINGS_FILE), serde_json::to_vec(&settings)?)?;
     fs::remove_dir_all(&parts.0)
@@ -64,31 +67,28 @@ impl Parts {
         };
         match images.len() {
             1 => Ok(images.remove(0)),
-            count => {
-                Err(io::Error::other(format!("it has {count} images for linux/{}: save exactly one", Arch::default())))
-            }
+            count => Err(io::Error::other(format!(
+                "it has {count} images for linux/{}: save exactly one",
+                own_architecture()
+            ))),
         }
     }
 
     /// The images for this machine. An index also lists those for others, and attestations.
     fn images_of_index(&self, index: &Path, depth_left: usize) -> io::Result<Vec<ImageFiles>> {
         let (index, mut images): (ImageIndex, _) = (self.json(index)?, Vec::new());
-        for entry in index.manifests() {
-            if entry
-                .platform()
-                .as_ref()
-                .is_some_and(|it| (it.os(), it.architecture()) != (&Os::Linux, &Arch::default()))
-            {
+        for entry in &index.manifests {
+            if entry.platform.as_ref().is_some_and(|platform| !platform.is_own()) {
                 continue;
             }
-            let kind = entry.media_type().to_string();
+            let kind = &entry.media_type;
             if (kind.contains("index") || kind.contains("list")) && depth_left > 0 {
-                images.extend(self.images_of_index(&blob(entry), depth_left - 1)?);
+                images.extend(self.images_of_index(&entry.file(), depth_left - 1)?);
             } else {
-                let manifest: ImageManifest = self.json(&blob(entry))?;
+                let manifest: ImageManifest = self.json(&entry.file())?;
                 images.push(ImageFiles {
-                    config: blob(manifest.config()),
-                    layers: manifest.layers().iter().map(blob).collect(),
+                    config: manifest.config.file(),
+                    layers: manifest.layers.iter().map(Descriptor::file).collect(),
                 });
             }
             // Several tags may name one image.
@@ -113,6 +113,5 @@ impl Parts {
     }
 }
 
-fn blob(descriptor: &Descriptor) -> PathBuf {
-    Path::new("blobs").join(descriptor.digest().to_string().replace(':', "/"))
-}
+#[cfg(test)]
+mod tests;
