@@ -9,6 +9,8 @@ mod stop_requests;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use pando_protocol::session::NodeRole;
 use rand::Rng;
 use tokio::sync::mpsc;
@@ -72,7 +74,11 @@ impl StartedNode {
     ///
     /// # Errors
     /// If the identity, the data folder or an address cannot be used, or if the guard does not start.
-    pub async fn start(config: Config, host: Arc<dyn Host>) -> Result<Self> {
+    pub fn start(config: Config, host: Arc<dyn Host>) -> BoxFuture<'static, Result<Self>> {
+        Self::start_parts(config, host).boxed()
+    }
+
+    async fn start_parts(config: Config, host: Arc<dyn Host>) -> Result<Self> {
         let mut tasks = JoinSet::new();
         let (resources, claim) = Resources::open(config, host, &mut tasks).await?;
         let Resources { config, credentials, stop, .. } = &resources;
@@ -85,7 +91,7 @@ impl StartedNode {
         let control = voter.as_ref().map(|voter| voter.control.clone());
         let ((obituaries, died), (tunnels, dialled)) =
             (mpsc::channel(OBITUARIES_WAITING), mpsc::channel(TUNNELS_WAITING));
-        tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()));
+        tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
             let follow = crate::telemetry::traces::follow(control, resources.traces.clone(), resources.cluster.clone());
@@ -106,7 +112,10 @@ impl StartedNode {
         let report = systemd::report(local.clone(), resources.troubles.clone());
         tasks.spawn(until_stopped(stop, report));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
-        tasks.spawn_on(services::serve(service_setup(&resources, &api), dialled, stop.clone()), &Pool::Work.handle());
+        tasks.spawn_on(
+            services::serve(service_setup(&resources, &api), dialled, stop.clone()).boxed(),
+            &Pool::Work.handle(),
+        );
         if let Some(socket) = node_socket {
             tasks.spawn_on(until_stopped(stop, socket.serve(api.clone())), &Pool::Work.handle());
         }
@@ -117,7 +126,7 @@ impl StartedNode {
         if crate::played::surroundings().is_none() {
             let counts = resources.service_counts.clone();
             let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
-            tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(connections)), &Pool::Work.handle());
+            tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(Box::new(connections))), &Pool::Work.handle());
         }
         let freshness = api.freshness.clone();
         if let Some(web) = web {
@@ -141,7 +150,7 @@ fn serve_sessions(
 ) -> SessionService {
     let Resources { config, stop, .. } = resources;
     let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
-    tasks.spawn(lease_task.run());
+    tasks.spawn(lease_task.run().boxed());
     tasks.spawn_on(until_stopped(stop, control.clone().signal_node_changes()), &Pool::Work.handle());
     tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());
     (control, handle)
@@ -199,13 +208,16 @@ fn serve_api(
         sessions,
         stop: stop.clone(),
     };
-    tasks.spawn(server::serve(
-        endpoint.clone(),
-        resources.credentials.clone(),
-        resources.tuning.clone(),
-        StreamRouter(Arc::new(handlers)),
-        stop.clone(),
-    ));
+    tasks.spawn(
+        server::serve(
+            endpoint.clone(),
+            resources.credentials.clone(),
+            resources.tuning.clone(),
+            StreamRouter(Arc::new(handlers)),
+            stop.clone(),
+        )
+        .boxed(),
+    );
     (api, dashboard)
 }
 

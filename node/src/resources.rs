@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use futures_util::FutureExt;
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::Tuning;
 use pando_protocol::session::Build;
@@ -112,7 +113,7 @@ impl Resources {
         tasks.spawn(until_stopped(&stop, renewal.run()));
         tasks.spawn(until_stopped(&stop, disk.clone().watch()));
         let directory = Directory::open(&config.data, config.voters.clone());
-        tasks.spawn(directory.clone().keep(disk.clone(), stop.clone()));
+        tasks.spawn(directory.clone().keep(disk.clone(), stop.clone()).boxed());
         cluster_id::load(&config, &directory, peers.affiliation())?;
         tasks.spawn(until_stopped(&stop, cluster_id::keep(peers.affiliation().clone(), &directory, disk.clone())));
         let memory = Memory::new(config.memory_limit);

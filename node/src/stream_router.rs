@@ -55,15 +55,19 @@ impl StreamHandlers {
         }
         let is_on_main_thread = stream.purpose.is_some_and(Purpose::is_urgent);
         let is_urgent = matches!(stream.channel, Channel::Lease | Channel::RaftAppend | Channel::RaftCall);
-        let serving = Box::pin(self.clone().pass(stream));
+        // Clients open the most streams, so theirs need no second box.
+        let serving = match stream.channel {
+            Channel::Client => self.api.clone().serve_client(stream),
+            _ => Box::pin(self.clone().pass(stream)),
+        };
         if is_on_main_thread && !is_urgent { Pool::Work.run(serving).await } else { serving.await }
     }
 
     async fn pass(self: Arc<Self>, stream: IncomingStream) {
         match stream.channel {
             Channel::Client => self.api.clone().serve_client(stream).await,
-            Channel::Page => Box::pin(self.dashboard.serve_stream(stream)).await,
-            Channel::Peer if self.api.knows(&stream.peer.name) => Box::pin(self.api.clone().serve_peer(stream)).await,
+            Channel::Page => self.dashboard.serve_stream(stream).await,
+            Channel::Peer if self.api.knows(&stream.peer.name) => self.api.clone().serve_peer(stream).await,
             Channel::Peer => {
                 tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter");
             }

@@ -254,7 +254,7 @@ impl VoterTasks<'_> {
             capacities,
             stop: stop.clone(),
         };
-        self.tasks.spawn_on(proposer.run(), &Pool::Work.handle());
+        self.tasks.spawn_on(proposer.run().boxed(), &Pool::Work.handle());
     }
 
     /// Confirms this voter's leadership, and starts an election if the leader dies.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
@@ -33,7 +34,7 @@ impl Api {
     ///
     /// # Errors
     /// The call is refused. A stream may also end with a refusal later.
-    pub async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
+    pub(crate) async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
         caller.may(&call).inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
         if caller.role == Role::Node {
             self.accept_relayed(caller)?;
@@ -53,12 +54,12 @@ impl Api {
         })))
     }
 
-    /// [`Self::answer`] for a call with a single reply.
+    /// Answers a call that has a single reply.
     ///
     /// # Errors
     /// The call is refused.
-    pub async fn reply(self: &Arc<Self>, caller: &Caller, call: Call) -> Answer {
-        Box::pin(self.answer(caller, call)).await?.into_reply().await
+    pub fn reply<'a>(self: &'a Arc<Self>, caller: &'a Caller, call: Call) -> BoxFuture<'a, Answer> {
+        Box::pin(async move { self.answer(caller, call).await?.into_reply().await })
     }
 
     /// Answers a call that this node makes itself, so there are no permissions to check.
@@ -67,7 +68,7 @@ impl Api {
         answered.map_err(|refusal| self.peers.affiliation().explain(refusal))?.into_reply().await
     }
 
-    /// [`Self::answer`] for a query.
+    /// Answers a query.
     ///
     /// # Errors
     /// The call is refused.
@@ -83,15 +84,21 @@ impl Api {
         }
     }
 
-    /// [`Self::answer`] for a call that returns a stream.
+    /// Answers a call that returns a stream.
     ///
     /// # Errors
     /// The caller may not make this call. Other refusals arrive in the stream.
-    pub async fn items(self: &Arc<Self>, caller: &Caller, call: Call) -> Result<ItemStream, Rejection> {
-        match Box::pin(self.answer(caller, call)).await? {
-            Answered::Items(items) => Ok(items),
-            _ => Err(mismatch()),
-        }
+    pub fn items<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        call: Call,
+    ) -> BoxFuture<'a, Result<ItemStream, Rejection>> {
+        Box::pin(async move {
+            match self.answer(caller, call).await? {
+                Answered::Items(items) => Ok(items),
+                _ => Err(mismatch()),
+            }
+        })
     }
 
     /// Reserves the memory for a request of so many bytes. A transport does this before it reads the request.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::added;
 use pando_protocol::client::identity::{self, PeerName, Role};
 use pando_protocol::human;
@@ -100,9 +101,11 @@ impl Api {
     ///
     /// # Errors
     /// No voter can tell at the moment.
-    pub async fn authenticate(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
-        let hash = TokenHash::of(secret.trim());
-        Ok(self.valid_token(hash).await?.map(|token| Caller::holding(&token, hash)))
+    pub fn authenticate<'a>(self: &'a Arc<Self>, secret: &'a str) -> BoxFuture<'a, Result<Option<Caller>, Rejection>> {
+        Box::pin(async move {
+            let hash = TokenHash::of(secret.trim());
+            Ok(self.valid_token(hash).await?.map(|token| Caller::holding(&token, hash)))
+        })
     }
 
     /// Like [`Self::authenticate`], but spares the leader if the token is valid in the state of this voter. Use it only for

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -35,9 +36,11 @@ impl Api {
     ///
     /// # Errors
     /// It was revoked.
-    pub async fn ensure_not_revoked(&self, caller: &Caller) -> Result<(), Rejection> {
-        _ = self.refresh_revocations(caller).await;
-        self.check_revocations(caller)
+    pub fn ensure_not_revoked<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<(), Rejection>> {
+        Box::pin(async move {
+            _ = self.refresh_revocations(caller).await;
+            self.check_revocations(caller)
+        })
     }
 
     /// Works like [`Self::ensure_not_revoked`], but a node that passes the call on must have heard from a voter just

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Changed, Reply, Write};
@@ -39,8 +40,12 @@ impl Api {
     ///
     /// # Errors
     /// The change is refused, or its outcome is [unknown](Rejection::Unknown).
-    pub async fn change(self: &Arc<Self>, caller: &Caller, change: Change) -> Result<Changed, Rejection> {
-        self.change_once(Some(caller), change).await
+    pub fn change<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        change: Change,
+    ) -> BoxFuture<'a, Result<Changed, Rejection>> {
+        Box::pin(self.change_once(Some(caller), change))
     }
 
     /// Works like [`Self::change`] for this node itself, or for a message of one of its children. It also waits while the cluster is busy.

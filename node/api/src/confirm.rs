@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use tokio::time::Instant;
@@ -25,7 +26,11 @@ const PROMPT: Duration = Duration::from_millis(300);
 
 impl Api {
     /// Keeps the freshness of this voter's state current, and answers the questions about it.
-    pub async fn keep_fresh(self: Arc<Self>, control: Control, upkeep: Upkeep) {
+    pub fn keep_fresh(self: Arc<Self>, control: Control, upkeep: Upkeep) -> BoxFuture<'static, ()> {
+        Box::pin(self.answer_freshness(control, upkeep))
+    }
+
+    async fn answer_freshness(self: Arc<Self>, control: Control, upkeep: Upkeep) {
         let Upkeep { mut questions, seen } = upkeep;
         let mut tried: Option<Instant> = None;
         let mut unasked = Instant::now();

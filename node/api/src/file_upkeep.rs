@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::files::Checksum;
 use tokio::time::{Instant, sleep};
 
@@ -19,8 +20,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Follows the published state. This never returns.
+pub fn run(files: NodeFiles, control: Control, freshness: FreshnessTracker) -> BoxFuture<'static, ()> {
+    Box::pin(follow_state(files, control, freshness))
+}
+
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
-pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTracker) {
+async fn follow_state(files: NodeFiles, mut control: Control, freshness: FreshnessTracker) {
     let (mut surplus, mut pause) = (SurplusFiles::default(), LOOK_EVERY);
     loop {
         // A state that is behind may not name a file yet that this voter has promised to keep.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::message::Change;
@@ -20,7 +21,11 @@ const AT_ONCE: usize = 16;
 
 impl Api {
     /// Follows the published state. This never returns.
-    pub async fn fetch_files_of_moves(self: Arc<Self>, mut control: Control) {
+    pub fn fetch_files_of_moves(self: Arc<Self>, control: Control) -> BoxFuture<'static, ()> {
+        Box::pin(self.follow_moves(control))
+    }
+
+    async fn follow_moves(self: Arc<Self>, mut control: Control) {
         loop {
             if !has_file_wishes(&control.published.borrow_and_update().cluster) {
                 _ = control.published.changed().await;

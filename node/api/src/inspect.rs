@@ -1,5 +1,6 @@
 //! Lets the web page make its own reports from the state, with the permissions, freshness and queue of any long read.
 
+use futures_util::future::BoxFuture;
 use pando_protocol::human;
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -23,15 +24,21 @@ impl Api {
     ///
     /// # Errors
     /// The caller may not, this node is not a voter, or it cannot catch up with the leader.
-    pub async fn inspect(&self, caller: &Caller, freshness: Freshness) -> Result<Inspection<'_>, Rejection> {
-        caller.may(&Call::Read { query: Query::Tree(caller.within.clone()), freshness })?;
-        let control = self.own_state()?;
-        self.ensure_not_revoked(caller).await?;
-        let view = match freshness {
-            Freshness::Linearizable => self.catch_up(control, freshness).await?,
-            Freshness::Stale => self.view(control, false),
-        };
-        Ok(Inspection { api: self, control, view })
+    pub fn inspect<'a>(
+        &'a self,
+        caller: &'a Caller,
+        freshness: Freshness,
+    ) -> BoxFuture<'a, Result<Inspection<'a>, Rejection>> {
+        Box::pin(async move {
+            caller.may(&Call::Read { query: Query::Tree(caller.within.clone()), freshness })?;
+            let control = self.own_state()?;
+            self.ensure_not_revoked(caller).await?;
+            let view = match freshness {
+                Freshness::Linearizable => self.catch_up(control, freshness).await?,
+                Freshness::Stale => self.view(control, false),
+            };
+            Ok(Inspection { api: self, control, view })
+        })
     }
 
     /// Whether a leader with a majority keeps the state of this node current.

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! Decides nothing about supervision; the rules do.
+//!
+//! The functions that other crates call return a boxed future. The compiler builds an `async fn` again in each crate that awaits it,
+//! and with it all that it awaits.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 

@@ -17,6 +17,7 @@ use std::os::unix::net::{SocketAddr, UnixListener as StdUnixListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -69,7 +70,11 @@ impl NodeSocket {
     }
 
     /// Serves children until it is dropped.
-    pub async fn serve(self, api: Arc<Api>) {
+    pub fn serve(self, api: Arc<Api>) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept_children(api))
+    }
+
+    async fn accept_children(self, api: Arc<Api>) {
         let listener = match UnixListener::from_std(self.listener) {
             Ok(listener) => listener,
             Err(error) => return tracing::error!(%error, "children cannot send through this node: restart it"),

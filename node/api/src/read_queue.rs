@@ -63,7 +63,7 @@ impl ReadQueue {
         question: Vec<u8>,
         read: impl FnOnce() -> Result<Bytes, Busy> + Send + 'static,
     ) -> Result<Bytes, Busy> {
-        let mut progress = self.join(question, read)?;
+        let mut progress = self.join(question, Box::new(read))?;
         let begun = progress.wait_for(|now| !matches!(now, Progress::Waiting));
         timeout(self.patience, begun).await.map(drop).map_err(|_| too_many())?;
         match progress.wait_for(|now| matches!(now, Progress::Done(_))).await.as_deref() {
@@ -75,7 +75,7 @@ impl ReadQueue {
     fn join(
         &self,
         question: Vec<u8>,
-        read: impl FnOnce() -> Result<Bytes, Busy> + Send + 'static,
+        read: Box<dyn FnOnce() -> Result<Bytes, Busy> + Send>,
     ) -> Result<watch::Receiver<Progress>, Busy> {
         let mut waiting = self.waiting();
         if let Some(progress) = waiting.get(&question) {
@@ -168,7 +168,7 @@ mod tests {
     async fn a_full_queue_takes_only_the_questions_that_already_wait() {
         let queue = ReadQueue::new(LONG);
         let _running = occupy(&queue).await;
-        let join = |question: usize| queue.join(question.to_le_bytes().into(), || Ok(Bytes::new())).map(drop);
+        let join = |question: usize| queue.join(question.to_le_bytes().into(), Box::new(|| Ok(Bytes::new()))).map(drop);
         (0..MOST_WAITING).try_for_each(join).unwrap();
         assert_eq!([join(MOST_WAITING), join(0)], [Err(too_many()), Ok(())]);
     }

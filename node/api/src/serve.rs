@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Call, Item};
@@ -29,7 +30,16 @@ const DELIVERY_LIMIT: Duration = Duration::from_secs(30);
 
 impl Api {
     /// Serves one client stream.
-    pub async fn serve_client(self: Arc<Self>, mut stream: IncomingStream) {
+    pub fn serve_client(self: Arc<Self>, stream: IncomingStream) -> BoxFuture<'static, ()> {
+        Box::pin(self.answer_client(stream))
+    }
+
+    /// Serves one stream of another node.
+    pub fn serve_peer(self: Arc<Self>, stream: IncomingStream) -> BoxFuture<'static, ()> {
+        Box::pin(self.answer_node(stream))
+    }
+
+    async fn answer_client(self: Arc<Self>, mut stream: IncomingStream) {
         let (call, reserved) = match self.receive::<Call>(&mut stream).await {
             Ok(received) => received,
             Err(refusal) => return deliver(encoded(&Err(readable(refusal, &stream))), stream).await,
@@ -82,8 +92,7 @@ impl Api {
         Ok((stream.reader.expect().await.map_err(bad)?, reserved))
     }
 
-    /// Serves one stream of another node.
-    pub async fn serve_peer(self: Arc<Self>, mut stream: IncomingStream) {
+    async fn answer_node(self: Arc<Self>, mut stream: IncomingStream) {
         let (call, _reserved) = match self.receive::<PeerCall>(&mut stream).await {
             Ok(received) => received,
             Err(busy @ Rejection::Busy { .. }) => return answer_peer(PeerAnswer::Led(Err(busy)), stream).await,

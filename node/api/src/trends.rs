@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use pando_node_host::trends::{Metric, NodeSample, SLOT_MS, TrendRecord};
 use pando_protocol::human;
@@ -53,9 +54,16 @@ impl Trends {
     }
 }
 
+/// Returns the open connections of each service on this node.
+type CountConnections = Box<dyn Fn() -> Vec<(Path, u64)> + Send>;
+
 impl Api {
     /// Takes samples for ever. `connections` counts the open connections of each service on this node.
-    pub async fn keep_trends(self: Arc<Self>, connections: impl Fn() -> Vec<(Path, u64)>) {
+    pub fn keep_trends(self: Arc<Self>, connections: CountConnections) -> BoxFuture<'static, ()> {
+        Box::pin(self.take_samples(connections))
+    }
+
+    async fn take_samples(self: Arc<Self>, connections: CountConnections) {
         tokio::join!(self.sample_node(connections), self.sample_state(), self.copy_trends());
     }
 

@@ -24,6 +24,7 @@ use anyhow::{Context, Result};
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
 use axum::{Extension, Router};
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -82,7 +83,23 @@ impl HttpPorts {
     }
 
     /// Serves until `stop`.
-    pub async fn serve(self, node_state: HttpState, api: Arc<Api>, dashboard: Arc<Dashboard>, stop: CancellationToken) {
+    pub fn serve(
+        self,
+        node_state: HttpState,
+        api: Arc<Api>,
+        dashboard: Arc<Dashboard>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve_ports(node_state, api, dashboard, stop))
+    }
+
+    async fn serve_ports(
+        self,
+        node_state: HttpState,
+        api: Arc<Api>,
+        dashboard: Arc<Dashboard>,
+        stop: CancellationToken,
+    ) {
         let health = health::routes(node_state);
         let rate = Arc::new(RequestRate::new(self.rate));
         let private = private_routes(&api, dashboard).layer(from_fn_with_state(rate.clone(), rate::limit));

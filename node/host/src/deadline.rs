@@ -1,5 +1,7 @@
 //! Ends a wait at a deadline, or a task when the node stops.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -12,13 +14,18 @@ pub async fn until(deadline: Option<Instant>) {
 }
 
 /// Runs `task` until `stop`. The task is then dropped wherever it waits, and takes no further step.
-pub fn until_stopped<F: Future>(stop: &CancellationToken, task: F) -> impl Future<Output = ()> + use<F> {
-    let stop = stop.clone();
-    async move {
+///
+/// The result is boxed, so that the compiler builds tokio's task code only once for all these tasks.
+pub fn until_stopped(stop: &CancellationToken, task: impl Future + Send + 'static) -> BoxFuture<'static, ()> {
+    boxed_until_stopped(stop.clone(), task.map(drop).boxed())
+}
+
+fn boxed_until_stopped(stop: CancellationToken, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = task => {}
+            () = task => {}
         }
-    }
+    })
 }

@@ -20,11 +20,14 @@
 //!
 //! Unit tests and simulations do not call [`start`]. Every function here then uses the caller's own runtime.
 
+use std::any::Any;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
 use std::sync::OnceLock;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::thread::gettid;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
@@ -130,12 +133,21 @@ impl Pool {
 
     /// Runs a future in this pool and waits for it. If the caller gives up, the future is dropped. A panic is passed on.
     pub async fn run<T: Send + 'static>(self, future: impl Future<Output = T> + Send + 'static) -> T {
+        let future = future.map(boxed_result).boxed();
+        unboxed(self.run_boxed(future).await)
+    }
+
+    async fn run_boxed(self, future: BoxFuture<'static, BoxedResult>) -> BoxedResult {
         if POOLS.get().is_none() { future.await } else { joined(self.handle().spawn(future)).await }
     }
 
     /// Does a step that takes long on a spare thread of this pool. It must not touch a disk. A panic is passed on.
-    #[expect(clippy::disallowed_methods, reason = "the way to these threads")]
     pub async fn blocking<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
+        unboxed(self.blocking_boxed(boxed_step(step)).await)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the way to these threads")]
+    async fn blocking_boxed(self, step: BoxedStep) -> BoxedResult {
         if let Some(played) = played::surroundings() {
             return in_place(played, Work::Read, step).await;
         }
@@ -147,6 +159,10 @@ impl Pool {
 impl DiskThreads {
     /// Does a step on one of these threads. A step that has begun continues if the caller gives up. A panic is passed on.
     pub async fn run<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
+        unboxed(self.run_boxed(boxed_step(step)).await)
+    }
+
+    async fn run_boxed(self, step: BoxedStep) -> BoxedResult {
         if let Some(played) = played::surroundings() {
             return in_place(played, if self == Self::Read { Work::Read } else { Work::Write }, step).await;
         }
@@ -157,7 +173,7 @@ impl DiskThreads {
     /// Does a step that nobody waits for. Without pools, it is done at once.
     pub fn detach(self, step: impl FnOnce() + Send + 'static) {
         match POOLS.get() {
-            Some(pools) => drop(pools.disk[self as usize].spawn_blocking(step)),
+            Some(pools) => drop(pools.disk[self as usize].spawn_blocking(boxed_step(step))),
             None => step(),
         }
     }
@@ -202,12 +218,24 @@ impl<T: Send + 'static> Drop for DropAside<T> {
     }
 }
 
+/// The compiler builds tokio's task code again for each type of task. With boxes, all callers share one type.
+type BoxedStep = Box<dyn FnOnce() -> BoxedResult + Send>;
+type BoxedResult = Box<dyn Any + Send>;
+
+fn boxed_step<T: Send + 'static>(step: impl FnOnce() -> T + Send + 'static) -> BoxedStep {
+    Box::new(move || boxed_result(step()))
+}
+
+fn boxed_result<T: Send + 'static>(result: T) -> BoxedResult {
+    Box::new(result)
+}
+
+fn unboxed<T: 'static>(result: BoxedResult) -> T {
+    *result.downcast().expect("the caller has boxed a result of this type")
+}
+
 /// Stands in for another thread in a simulation. Like there, the step is done even if the caller gives up.
-async fn in_place<T: Send + 'static>(
-    played: &dyn Surroundings,
-    work: Work,
-    step: impl FnOnce() -> T + Send + 'static,
-) -> T {
+async fn in_place(played: &dyn Surroundings, work: Work, step: BoxedStep) -> BoxedResult {
     let wait = played.wait(work);
     let task = tokio::spawn(async move {
         wait.await;
@@ -216,7 +244,7 @@ async fn in_place<T: Send + 'static>(
     task.await.expect("a simulation ends at the first panic")
 }
 
-async fn joined<T>(task: JoinHandle<T>) -> T {
+async fn joined(task: JoinHandle<BoxedResult>) -> BoxedResult {
     match AbortOnDropHandle::new(task).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => resume_unwind(panic),
@@ -240,7 +268,6 @@ pub fn lower_priority(by: i32) {
 }
 
 /// Runs a test on a runtime of its own, whose clock jumps ahead whenever all tasks wait.
-#[cfg(any(test, feature = "fixtures"))]
 pub fn on_paused_time<T>(test: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime").block_on(test)
 }

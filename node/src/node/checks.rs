@@ -1,5 +1,6 @@
 //! Starts the checks that find the troubles of a node.
 
+use futures_util::future::BoxFuture;
 use pando_protocol::ids::NodeName;
 
 use crate::control::Control;
@@ -9,11 +10,7 @@ use crate::runner::RunnerHandle;
 use crate::troubles::{clocks, local, ports, reporting};
 
 /// Runs the checks of a node, and reports what they find, until the node stops. An agent has no `control`.
-pub fn watch(
-    resources: &Resources,
-    control: Option<Control>,
-    runner: RunnerHandle,
-) -> impl Future<Output = ()> + use<> {
+pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHandle) -> BoxFuture<'static, ()> {
     let Resources { config, disk, troubles, peers, directory, tuning, stop, .. } = resources;
     let (own, routes) = (&config.name, directory.routes());
     let is_used = move |node: &NodeName| routes.borrow().node(node).is_some();

@@ -11,10 +11,17 @@ use crate::added::table::{self as added, Feature, Field, FieldKind, MARK};
 
 /// Appends the body of `value` to `bytes`, without the details that are newer than `rules`. Returns its newest demand.
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {
+    write_body(bytes, &|sink| value.serialize(sink), rules)
+}
+
+/// Writes a value of any type. The functions that take this exist only once in a program, and not once for each type.
+type WriteValue<'a> = &'a dyn Fn(&mut BodyWriter<Appending<'_>>) -> Written;
+
+fn write_body(bytes: &mut Vec<u8>, value: WriteValue<'_>, rules: u32) -> Written<Option<Feature>> {
     let start = bytes.len();
     bytes.push(VERSION);
     let mut sink = BodyWriter::new(Appending(bytes), rules);
-    value.serialize(&mut sink)?;
+    value(&mut sink)?;
     let BodyWriter { appendix, demand, .. } = sink;
     if appendix.append_to(bytes)? > 0 {
         bytes[start] = EXTENDED_VERSION;
@@ -73,12 +80,13 @@ impl<W: Writer> BodyWriter<W> {
         Ok(self)
     }
 
-    fn divert<T: Serialize + ?Sized>(&mut self, field: Field, value: &T) -> Written {
+    fn divert(&mut self, number: u32, value: WriteValue<'_>) -> Written {
+        let field = row(number)?;
         if field.kind == FieldKind::Detail && field.feature.since > self.rules {
             return Ok(());
         }
         let mut body = Vec::with_capacity(USUAL_FIELD);
-        let within = write(&mut body, value, self.rules)?;
+        let within = write_body(&mut body, value, self.rules)?;
         self.demand = self.demand.max(within).max((field.kind == FieldKind::Demand).then_some(field.feature));
         self.appendix.push(field, Some(&body))
     }
@@ -145,7 +153,11 @@ impl<W: Writer> Serializer for &mut BodyWriter<W> {
 
     #[inline]
     fn serialize_newtype_variant<T: Serialize + ?Sized>(self, name: &str, index: u32, _: &str, value: &T) -> Written {
-        if name == MARK { self.divert(row(index)?, value) } else { value.serialize(self.begin(index)?) }
+        if name == MARK {
+            self.divert(index, &|sink| value.serialize(sink))
+        } else {
+            value.serialize(self.begin(index)?)
+        }
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Written<Self> {

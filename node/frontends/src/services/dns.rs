@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -57,7 +58,11 @@ impl DnsSockets {
     }
 
     /// Answers until `stop`. `advertise` is the address of this node.
-    pub async fn serve(self, api: Arc<Api>, advertise: String, stop: CancellationToken) {
+    pub fn serve(self, api: Arc<Api>, advertise: String, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.answer_queries(api, advertise, stop))
+    }
+
+    async fn answer_queries(self, api: Arc<Api>, advertise: String, stop: CancellationToken) {
         if let Some(Err(error)) =
             stop.run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise)))).await
         {

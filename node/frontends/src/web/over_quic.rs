@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::page::{MAX_FORM, PageReceipt, PageRequest};
@@ -19,11 +20,13 @@ const PAGE_BYTES: usize = 64 << 10;
 
 impl Dashboard {
     /// Serves one stream.
-    pub async fn serve_stream(&self, mut stream: IncomingStream) {
-        match self.exchange(&mut stream).await {
-            Ok(()) => stream.writer.finish(),
-            Err(error) => tracing::debug!(peer = %stream.peer, %error, "a page was not delivered"),
-        }
+    pub fn serve_stream(&self, mut stream: IncomingStream) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match self.exchange(&mut stream).await {
+                Ok(()) => stream.writer.finish(),
+                Err(error) => tracing::debug!(peer = %stream.peer, %error, "a page was not delivered"),
+            }
+        })
     }
 
     async fn exchange(&self, stream: &mut IncomingStream) -> Result<(), FrameError> {
