@@ -21,8 +21,10 @@ COPY node/Cargo.toml node/
 COPY cli/Cargo.toml cli/
 COPY examples/Cargo.toml examples/
 COPY tests/Cargo.toml tests/
+COPY tests/bench/Cargo.toml tests/bench/
 COPY tests/simulation/Cargo.toml tests/simulation/
-RUN for package in protocol node/*/ node cli examples tests tests/simulation; do \
+COPY tests/supervision/Cargo.toml tests/supervision/
+RUN for package in protocol node/*/ node cli examples tests tests/*/; do \
       mkdir $package/src && echo '//! Empty.' >$package/src/lib.rs || exit 1; \
       printf '//! Empty.\nfn main() {}\n' >$package/src/main.rs || exit 1; \
     done \

@@ -197,7 +197,7 @@ const ADVICE: &str = "What is sent is read by nodes of another build, and what i
 - A new field: declare it in pando_protocol::added, keep its default in the old samples, and append a sample that sets it.
 - Anything else (an order, a type): undo it, and add a field or a variant instead.
 - Lines of a version that was released are never edited or removed. Before that, PANDO_GOLDEN=rewrite makes them anew:
-  PANDO_GOLDEN=rewrite cargo test -p pando-tests -p pando-node --test wire --lib golden";
+  PANDO_GOLDEN=rewrite cargo test --workspace --test wire --lib golden";
 
 #[cfg(test)]
 mod tests {

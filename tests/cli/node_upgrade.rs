@@ -15,7 +15,7 @@ use super::pando;
 
 const OLDER: &str = env!("CARGO_BIN_EXE_older-node");
 /// Another build of the current version.
-const OTHER: &str = env!("CARGO_BIN_EXE_traced-node");
+const OTHER: &str = env!("CARGO_BIN_EXE_other-node");
 
 #[tokio::test]
 async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {

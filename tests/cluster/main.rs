@@ -37,7 +37,6 @@ mod snapshots;
 mod suspects;
 mod time;
 mod top;
-mod traces;
 mod upgrade;
 mod versions;
 mod wan;

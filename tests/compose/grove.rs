@@ -8,14 +8,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
+use crate::image::Image;
 use crate::process::{self, Running};
 
 /// The nodes of the compose file, each in a service and a container of its name.
 pub const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 /// For one command in a container.
 const COMMAND: Duration = Duration::from_secs(60);
-/// For building the image from nothing, on two slow cores.
-const BUILD: Duration = Duration::from_secs(40 * 60);
 
 /// A node that is not among `taken`.
 pub fn other_than(taken: &[&str]) -> &'static str {
@@ -85,13 +84,13 @@ pub struct Grove {
 }
 
 impl Grove {
-    /// Builds the image with these further arguments, and starts the containers.
-    pub fn start(build_arguments: &[&str]) -> Result<Self> {
+    /// Builds the image, and starts the containers.
+    pub fn start(image: Image) -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests lie in the project's folder")?;
         let file = root.join("docker-compose.yml");
         let project = format!("pando-test-{}", std::process::id());
         let grove = Self { program: compose_program()?, file, project, is_up: true };
-        process::run(grove.compose().arg("build").args(build_arguments), BUILD)?;
+        image.build(root, grove.compose())?;
         grove.up()?;
         Ok(grove)
     }

@@ -9,10 +9,11 @@
 //! What is asserted are causes, not times: a busy machine is slow, but it may not make the cluster act on another proof.
 //! The times are printed.
 //!
-//! It needs a Docker engine and builds the image, so it is ignored unless asked for:
-//! `cargo test --workspace --test compose -- --ignored --nocapture`.
+//! These tests need a Docker engine, so they are ignored unless they are asked for:
+//! `cargo test --workspace --test compose -- --ignored --nocapture built_programs`.
 
 mod grove;
+mod image;
 mod process;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,20 +22,28 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use grove::{Gap, Grove, NODES, Row};
+use image::Image;
 
 /// For anything that the cluster does by itself once it can: far more than it takes, so that a slow machine passes.
 const SOON: Duration = Duration::from_secs(120);
 /// How often each kind of failover is measured.
 const MEASUREMENTS: usize = 5;
-/// Optimizing the programs would take longer than all other tests together.
-const UNOPTIMIZED: [&str; 2] =
-    ["--build-arg=CARGO_PROFILE_RELEASE_OPT_LEVEL=0", "--build-arg=CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16"];
 
 #[test]
-#[ignore = "needs a Docker engine and builds the image; `.ci/run` always runs it"]
-fn a_grove_in_containers_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
+#[ignore = "needs a Docker engine, and programs that run on Debian 12; `.ci/run` runs it"]
+fn a_grove_with_the_built_programs_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
+    survive_all_faults(Image::OfBuiltPrograms)
+}
+
+#[test]
+#[ignore = "needs a Docker engine and compiles Pando in it; `.ci/long image` runs it, and `.ci/run` if the Dockerfile has changed"]
+fn a_grove_from_the_dockerfile_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
+    survive_all_faults(Image::Unoptimized)
+}
+
+fn survive_all_faults(image: Image) -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers(&UNOPTIMIZED)?;
+    let mut grove = shop_in_containers(image)?;
     a_killed_node_process_is_failed_over_by_its_guards_word(&grove).context("killing a node process")?;
     a_killed_container_is_failed_over_by_the_end_of_its_lease(&grove).context("killing web's container")?;
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&grove).context("killing the leader's container")?;
@@ -52,7 +61,7 @@ fn a_grove_in_containers_survives_its_node_processes_its_containers_and_its_lead
 #[ignore = "needs a Docker engine and a quiet machine; prints a table"]
 fn failover_in_containers_is_measured() -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers(&[])?;
+    let mut grove = shop_in_containers(Image::Shipped)?;
     let process = measure(&grove, a_killed_node_process_is_failed_over_by_its_guards_word)?;
     let container = measure(&grove, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
     println!("\nfailover of /shop/web to another container, while its node does not lead");
@@ -72,8 +81,8 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn shop_in_containers(build_arguments: &[&str]) -> Result<Grove> {
-    let grove = Grove::start(build_arguments)?;
+fn shop_in_containers(image: Image) -> Result<Grove> {
+    let grove = Grove::start(image)?;
     grove.until("n1 knows a confirmed leader", SOON, |grove| grove.pando("n1", &["cluster", "status"]).map(drop))?;
     grove.until("every container is healthy", SOON, Grove::all_are_healthy)?;
     grove.pando("n1", &["apply", "examples/shop.toml", "--wait"])?;

@@ -10,6 +10,7 @@ use pando_tests::wait::wait_until;
 use rustix::process::Pid;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
     if !needs::programs(&["setsid"]) {
         return;
@@ -25,7 +26,7 @@ async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs optimised programs; `.ci/long` runs it"]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn the_full_load_costs_no_child_and_no_election() {
     if !needs::programs(&["setsid"]) {
         return;
@@ -37,6 +38,7 @@ async fn the_full_load_costs_no_child_and_no_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_the_node() {
     let _alone = crate::MACHINE.lock().await;
     let prefix = |_: &str| ["nice", "-n", "1"].map(String::from).to_vec();
@@ -66,6 +68,7 @@ async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn children_that_use_the_processor_in_every_slot_cost_no_lease() {
     let _alone = crate::MACHINE.lock().await;
     let flags = vec!["--slots=64".into()];

@@ -19,6 +19,7 @@ async fn fill(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() {
     let _alone = crate::MACHINE.lock().await;
     let own_flags = |name: &str| if name == "n3" { vec!["--memory-limit=160MiB".into()] } else { Vec::new() };
@@ -35,6 +36,7 @@ async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
     let _alone = crate::MACHINE.lock().await;
     let mut cluster = Cluster::with(Options::shipped_timers()).await;
@@ -51,6 +53,7 @@ async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_time() {
     let _alone = crate::MACHINE.lock().await;
     let cluster =

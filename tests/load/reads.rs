@@ -16,6 +16,7 @@ fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::with(Options { agents: 1, ..Options::default() }).await;
@@ -33,6 +34,7 @@ async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answered() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::start().await;
@@ -63,7 +65,7 @@ async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answer
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes long without optimisation; `.ci/long` runs it"]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refused() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::with(Options::shipped_timers()).await;
@@ -82,7 +84,7 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes long without optimisation; `.ci/long` runs it"]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error() {
     let _alone = crate::MACHINE.lock().await;
     let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::shipped_timers() }).await;

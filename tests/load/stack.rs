@@ -15,6 +15,7 @@ use crate::MACHINE;
 const NGINX: &str = "127.0.0.1:21000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     if !can_run() {
         return;

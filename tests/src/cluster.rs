@@ -40,6 +40,9 @@ use crate::wait::wait_until;
 /// Bound for anything that takes milliseconds when all is well.
 pub const SOON: Duration = Duration::from_secs(60);
 
+/// What a node logs unless it is told otherwise. The nodes of most tests log more.
+pub const SHIPPED_LOGS: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=warn";
+
 /// How a cluster is made.
 #[derive(Debug, Clone)]
 pub struct Options {

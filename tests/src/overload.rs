@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::cluster::{Cluster, Options, said, sleepers};
+use crate::cluster::{Cluster, Options, SHIPPED_LOGS, said, sleepers};
 
 /// How much load there is.
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +79,7 @@ impl Overload {
     pub async fn run(self) -> Outcome {
         let flags = ["--slots", &self.slots.to_string(), "--log-size", "16"].map(String::from).to_vec();
         let cluster =
-            Cluster::with(Options { flags, http: true, logs: crate::bench::LOGS, ..Options::shipped_timers() }).await;
+            Cluster::with(Options { flags, http: true, logs: SHIPPED_LOGS, ..Options::shipped_timers() }).await;
         let worker =
             |id| format!("[[children]]\nid = '{id}'\ncommand = ['mail-worker']\nmailbox = {{ prefetch = 100 }}\n");
         cluster

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, OnceLock};
 
-/// The folder with `pando`, `pando-node` and the example programs, built in the profile of this test. `cargo test` alone does
-/// not build programs of other packages; where they are up to date this costs a moment. `PANDO_PROGRAMS` names another
-/// folder, and nothing is built then.
+/// The folder with `pando`, `pando-node` and the example programs. They are those of `cargo build`, in the profile of this test. If
+/// they are up to date, this costs only a moment. `PANDO_PROGRAMS` names another folder, and nothing is built then.
 ///
 /// # Panics
 /// Where they cannot be built.
@@ -23,13 +22,13 @@ pub fn use_other(folder: Option<PathBuf>) {
 
 static OTHER: Mutex<Option<PathBuf>> = Mutex::new(None);
 
-/// A program of this package, built as this one was: `cargo run` builds only the one that it runs.
+/// A program of this package, for the benchmark. `cargo run` builds only the program that it runs.
 ///
 /// # Panics
 /// Where it cannot be built.
 pub fn own(name: &str) -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
-    BUILT.get_or_init(|| cargo_build(&["--bin", "stamp", "--bin", "witness", "-p", "pando-tests"]));
+    BUILT.get_or_init(|| cargo_build(&["--workspace", "--bin", "stamp", "--bin", "witness"]));
     profile_folder().join(name)
 }
 
@@ -49,13 +48,7 @@ pub fn clients_of_peers() -> PathBuf {
 }
 
 fn build() -> PathBuf {
-    if profile_folder().ends_with("release") {
-        // The benchmark measures the programs as users build them.
-        cargo_build(&["--bins", "-p", "pando", "-p", "pando-node", "-p", "pando-examples"]);
-    } else {
-        // With the workspace and one test, cargo picks the features of `cargo test --workspace` and compiles no library again.
-        cargo_build(&["--workspace", "--bins", "--test", "launcher"]);
-    }
+    cargo_build(&[]);
     profile_folder()
 }
 

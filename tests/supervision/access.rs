@@ -7,12 +7,12 @@ use pando_protocol::message::{Change, Write};
 use pando_protocol::on_demand::OnDemand;
 use pando_protocol::spec::Restart;
 use pando_protocol::token::{MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRole};
+use pando_simulation::rules::load::Load;
+use pando_simulation::rules::specs::{path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::state::events::{AUTHORED_KEPT, EVENTS_KEPT};
 use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply, report};
-use pando_tests::rules::load::Load;
-use pando_tests::rules::specs::{path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 const DAY: u64 = 86_400_000;
 

@@ -7,15 +7,17 @@ use pando_protocol::ids::{ClusterId, Path};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
+use pando_simulation::invariants;
+use pando_simulation::mail::sim::at;
+use pando_simulation::mail::story::Story;
+use pando_simulation::rules::specs::{budget, path, permanent, tree, written};
+use pando_simulation::rules::world::World;
+use pando_simulation::rules::{generator, jobs, on_demand, outages, planned, policies};
 use pando_supervision::mail::Mailbox;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
-use pando_tests::invariants;
-use pando_tests::mail::sim::at;
-use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::{budget, path, permanent, tree, written};
-use pando_tests::rules::world::World;
-use pando_tests::rules::{generator, jobs, on_demand, outages, planned, policies};
+
+use super::amount::Amount;
 
 fn empty() -> World {
     empty_with_rules(RULES)
@@ -24,6 +26,7 @@ fn empty() -> World {
 fn empty_with_rules(version: u32) -> World {
     let mut world = World::unraised();
     world.command(Command::RaiseRules(version));
+    world.sim.announces_versions = true;
     world.join("n1", 100, &[]);
     world.join("new", 100, &[]);
     world
@@ -199,7 +202,7 @@ fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused(
 
 #[test]
 fn the_states_of_generated_sequences_can_be_restored() {
-    let count = if pando_tests::rules::is_long_run() { 600 } else { 24 };
+    let count = Amount { few: 8, usual: 24, full: 600 }.get();
     for seed in 1..=count {
         let sequence = match seed % 8 {
             0 => generator::run(seed, 150),
@@ -292,14 +295,15 @@ fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
     let mut messages = 0;
     // In sequence 83, two lives of one message each have a reply.
-    for seed in (1..=if pando_tests::rules::is_long_run() { 300 } else { 24 }).chain([83]) {
+    for seed in (1..=if pando_simulation::rules::is_long_run() { 300 } else { 24 }).chain([83]) {
         let log = match seed % 4 {
             0 => policies::run(seed, 150).unwrap().log,
             1 => generator::run_upgraded(seed, 150, 0).unwrap().log,
-            _ => pando_tests::mail::drive::play(seed, 300).unwrap().log,
+            _ => pando_simulation::mail::drive::play(seed, 300).unwrap().log,
         };
         let mut state = Cluster::default();
         for (index, (stamp, command)) in log.into_iter().enumerate().take(400) {

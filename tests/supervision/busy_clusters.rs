@@ -7,13 +7,13 @@ use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MAX_PREFETCH, MailboxSpec, Strategy};
+use pando_simulation::invariants;
+use pando_simulation::rules::load::{Load, pool};
+use pando_simulation::rules::sizes::{running, significant, wide, workers, workers_with};
+use pando_simulation::rules::specs::{ms, path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES};
-use pando_tests::invariants;
-use pando_tests::rules::load::{Load, pool};
-use pando_tests::rules::sizes::{running, significant, wide, workers, workers_with};
-use pando_tests::rules::specs::{ms, path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 /// Lets all steps happen, also on a voter that loads a snapshot now.
 fn finish(load: &mut Load) {

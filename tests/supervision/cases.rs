@@ -5,9 +5,9 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::spec::Intensity;
 use pando_protocol::view::{State, Verdict};
+use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::{EventKind, report};
-use pando_tests::rules::specs::{budget, ms, nested, path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 #[test]
 fn restarts_are_paced_and_equal_errors_fold_into_one_line() {

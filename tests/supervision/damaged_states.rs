@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Restart, Strategy};
+use pando_simulation::invariants::{check, check_step};
+use pando_simulation::rules::sizes::{running, workers};
+use pando_simulation::rules::specs::{path, permanent, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::cluster::{Body, DownReason, Hold, Member, Node, Process, ProcessPhase, Reservation, Run};
 use pando_supervision::mail::Mailbox;
 use pando_supervision::state::gates::GateStage;
 use pando_supervision::{Cluster, Command, Done, EventKind, RULES, Stamp, apply};
-use pando_tests::invariants::{check, check_step};
-use pando_tests::rules::sizes::{running, workers};
-use pando_tests::rules::specs::{path, permanent, tree};
-use pando_tests::rules::world::World;
 
 fn member<'a>(cluster: &'a mut Cluster, at: &str) -> &'a mut Member {
     Arc::make_mut(&mut cluster.members[&path(at)])

@@ -8,10 +8,10 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Restart, Strategy};
 use pando_protocol::view::{NodeState, State, Verdict};
+use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::desired::Local;
 use pando_supervision::{Command, EventKind, report};
-use pando_tests::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn node_state(world: &World, name: &str) -> NodeState {
     let rows = report::nodes(&world.sim.cluster);

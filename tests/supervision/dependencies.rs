@@ -3,9 +3,9 @@
 use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{ms, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Command, EndProof};
-use pando_tests::rules::specs::{ms, written};
-use pando_tests::rules::world::World;
 
 /// A database, and twenty workers of another tree that need it.
 fn twenty_clients() -> (World, Vec<String>) {

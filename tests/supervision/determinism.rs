@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pando_tests::rules::dice::Dice;
-use pando_tests::rules::is_long_run;
-use pando_tests::rules::{generator, replay::replay};
+use pando_simulation::rules::dice::Dice;
+use pando_simulation::rules::is_long_run;
+use pando_simulation::rules::{generator, replay::replay};
 
 /// Commands of each sequence, before its healing.
 const STEPS: usize = 300;
@@ -17,7 +17,7 @@ const SEEDS: std::ops::RangeInclusive<u64> = 1..=8;
 fn release_twin(debug: &Path) -> PathBuf {
     let target = debug.parent().expect("it lies in a folder").join("replay-rules-release");
     let built = Command::new(env!("CARGO"))
-        .args(["build", "--release", "--no-default-features", "--bin", "replay-rules", "--manifest-path"])
+        .args(["build", "--release", "--bin", "replay-rules", "--manifest-path"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"))
         .arg("--target-dir")
         .arg(&target)
@@ -34,6 +34,7 @@ fn hashes(program: &Path, args: &[u64]) -> String {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn two_processes_agree_to_the_byte_also_across_a_snapshot() {
     let debug = Path::new(env!("CARGO_BIN_EXE_replay-rules"));
     let twin = if is_long_run() { release_twin(debug) } else { debug.to_owned() };

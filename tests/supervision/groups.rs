@@ -6,9 +6,9 @@ use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::message::Change;
 use pando_protocol::spec::{ChildSpec, Intensity, Restart, Strategy, SupervisorSpec, TreeSpec, Work};
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::{EventKind, report};
-use pando_tests::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn group(strategy: Strategy, children: Vec<ChildSpec>) -> TreeSpec {
     tree("g", |root| (root.strategy, root.colocate) = (strategy, strategy.is_group()), children)

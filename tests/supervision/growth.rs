@@ -7,15 +7,15 @@ use pando_protocol::mail::{DeathKind, Letters, Settlement, Word};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, OnDisconnect, Strategy};
+use pando_simulation::invariants;
+use pando_simulation::rules::load::{Load, pool};
+use pando_simulation::rules::on_demand::{despawn, spawn};
+use pando_simulation::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers, workers_with};
+use pando_simulation::rules::specs::{path, permanent, process, tree, written};
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::probes::looks;
 use pando_supervision::{Command, EndProof, RULES};
-use pando_tests::invariants;
-use pando_tests::rules::load::{Load, pool};
-use pando_tests::rules::on_demand::{despawn, spawn};
-use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers, workers_with};
-use pando_tests::rules::specs::{path, permanent, process, tree, written};
 
 fn work_of(deed: impl FnOnce()) -> u64 {
     let before = looks();
@@ -42,6 +42,7 @@ fn a_command_for_ten_times_the_members_costs_at_most_twelve_times_as_much() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_template_runs_20_000_children_and_refuses_one_more() {
     let load = &mut Load::new(&[7_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {
@@ -55,6 +56,7 @@ fn a_template_runs_20_000_children_and_refuses_one_more() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
     let load = &mut Load::new(&[5_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {
@@ -116,6 +118,7 @@ fn life_of_a_tree(size: u32, strategy: Strategy, colocate: bool) -> [u64; 4] {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_tree_of_ten_times_the_size_starts_restarts_moves_and_goes_for_at_most_twelve_times_the_work() {
     let mut too_dear = Vec::new();
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
@@ -155,6 +158,7 @@ fn ended_as(load: &Load, class: CauseClass) -> u64 {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_runs_of_a_lost_node_end_in_steps() {
     for (proof, unreachable) in [(EndProof::Lease, 1), (EndProof::Obituary("killed".into()), 0)] {
         let mut load = same_work(BEYOND_A_STEP, |size| {
@@ -223,6 +227,7 @@ fn spreading_a_child_costs_the_same_however_many_siblings_run() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn new_and_colocated_children_are_placed_in_steps() {
     let spec = |colocate| tree("t", |root| root.colocate = colocate, vec![pool("p", 4_200, |_, _| {})]);
     let mut waited = running(spec(true), 1);

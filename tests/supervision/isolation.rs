@@ -2,9 +2,9 @@
 
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::report;
-use pando_tests::rules::specs::{ms, path, written};
-use pando_tests::rules::world::World;
 
 fn site(version: &str) -> TreeSpec {
     let cwd = format!("cwd = '{version}'");

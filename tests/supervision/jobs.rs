@@ -1,6 +1,5 @@
 //! Children with `cron` or `job = true`.
 
-use pando_node::schedules::{self, JobHold};
 use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::mail::Leftover;
@@ -9,11 +8,13 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
+use pando_simulation::rules::jobs::{PERIOD, due_command};
+use pando_simulation::rules::replay::restore;
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Command, EndProof, EventKind, Stamp, backup, report};
-use pando_tests::rules::jobs::{PERIOD, due_command};
-use pando_tests::rules::replay::restore;
-use pando_tests::rules::specs::{ms, path, written};
-use pando_tests::rules::world::World;
+
+use super::leader_schedules::{self, JobHold};
 
 const JOB: &str = "/t/j";
 
@@ -127,9 +128,9 @@ fn a_new_leader_holds_a_time_back_but_not_until_it_is_skipped_as_missed() {
     {
         let world = with(&cron(keys));
         let (cluster, due) = (&world.sim.cluster, job(&world).next.unwrap());
-        let fires = |late| schedules::due_command(cluster, due + late, JobHold(due + 3_000), || false).is_some();
+        let fires = |late| leader_schedules::due_command(cluster, due + late, JobHold(due + 3_000), || false).is_some();
         assert_eq!((fires(wait - 1), fires(wait)), (false, true), "{keys}");
-        assert_eq!(schedules::first_due(cluster, JobHold(due + 3_000)), Some(due + wait));
+        assert_eq!(leader_schedules::first_due(cluster, JobHold(due + 3_000)), Some(due + wait));
     }
 }
 

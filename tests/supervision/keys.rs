@@ -8,12 +8,12 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 use pando_protocol::session::Observation;
+use pando_simulation::invariants;
+use pando_simulation::rules::load::Load;
+use pando_simulation::rules::specs::{path, written};
 use pando_supervision::mail::{Mailbox, deliveries, report};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES, backup};
-use pando_tests::invariants;
-use pando_tests::rules::load::Load;
-use pando_tests::rules::specs::{path, written};
 
 const WORKER: &str = "/t/w";
 const SECOND: Duration = Duration::from_secs(1);

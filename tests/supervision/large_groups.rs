@@ -8,11 +8,11 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ChildSpec, Strategy};
+use pando_simulation::rules::specs::{nested, path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Cluster;
 use pando_supervision::probes::looks;
 use pando_supervision::{Command, Stamp, apply, report};
-use pando_tests::rules::specs::{nested, path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 /// A group of so many on n1, which is drained, and n2 with no room for all of it.
 fn waiting_to_leave(count: u32, strategy: Strategy, colocate: bool) -> World {

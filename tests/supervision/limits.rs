@@ -11,15 +11,15 @@ use pando_protocol::message::{Asked, Change, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MAX_COMMAND_BYTES, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec};
+use pando_simulation::rules::load::{Load, pool};
+use pando_simulation::rules::sizes::{dead_letters, running, workers, workers_with};
+use pando_simulation::rules::specs::{ms, nested, path, permanent, process, tree};
 use pando_supervision::Command;
 use pando_supervision::mail::report::asked;
 use pando_supervision::mail::{IDS_KNOWN_FOR, MAIL_REPLIES_KEPT};
 use pando_supervision::nodes::sessions::MAX_NODES;
 use pando_supervision::state::clients::{CLIENTS_KEPT, REPLIES_KEPT};
 use pando_supervision::tree::specs::MAX_PATHS;
-use pando_tests::rules::load::{Load, pool};
-use pando_tests::rules::sizes::{dead_letters, running, workers, workers_with};
-use pando_tests::rules::specs::{ms, nested, path, permanent, process, tree};
 
 /// Checks that `limit + 1` is refused with a text that has `words`, and then applies the change for `limit`.
 #[track_caller]
@@ -42,6 +42,7 @@ fn waiting(load: &Load) -> usize {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn members_of_a_tree_and_of_a_cluster() {
     let of =
         |name: &str, members: usize| Change::Apply(tree(name, |_| {}, vec![pool("p", members as u32 - 2, |_, _| {})]));

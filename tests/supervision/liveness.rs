@@ -10,12 +10,12 @@ use pando_protocol::spec::{
     ChildSpec, Enforcement, ExitAction, ExitMatch, ExitRule, Intensity, LivenessCheck, LivenessSpec, NodeAbilities,
     Pool, ResourceLimits, Restart, TreeSpec, Work,
 };
+use pando_simulation::rules::dice::Dice;
+use pando_simulation::rules::specs::{budget, ms, path, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Run;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES, Stamp, report};
-use pando_tests::rules::dice::Dice;
-use pando_tests::rules::specs::{budget, ms, path, process, tree};
-use pando_tests::rules::world::World;
 
 const WORKERS: [&str; 3] = ["/t/p/0", "/t/p/1", "/t/p/2"];
 const FAILED: Option<&str> = Some("got HTTP 500");

@@ -5,15 +5,15 @@ use std::time::Duration;
 use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, Intensity};
+use pando_simulation::mail::machines::{Health, Kind};
+use pando_simulation::mail::sim::{MailSim, Wanted, at};
+use pando_simulation::rules::dice::Dice;
+use pando_simulation::rules::runner::Runner;
+use pando_simulation::rules::sim::Sim;
+use pando_simulation::rules::specs::{path, permanent, tree};
 use pando_supervision::state::clients::CLIENTS_KEPT;
 use pando_supervision::state::history::HISTORY_KEPT;
 use pando_supervision::{Command, report};
-use pando_tests::mail::machines::{Health, Kind};
-use pando_tests::mail::sim::{MailSim, Wanted, at};
-use pando_tests::rules::dice::Dice;
-use pando_tests::rules::runner::Runner;
-use pando_tests::rules::sim::Sim;
-use pando_tests::rules::specs::{path, permanent, tree};
 
 /// An id that is sent again after ten minutes, a message that fails dozens of times, and more messages than a mailbox holds or than
 /// one entry of the log purges, each step checked like any other.
@@ -90,6 +90,7 @@ fn write(sim: &mut Sim, client: u128, change: Change) -> Result<(), String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_long_life_breaks_no_rule() {
     long_life().unwrap_or_else(|broken| panic!("{broken}"));
     long_life_of_a_mailbox().unwrap_or_else(|broken| panic!("{broken}"));

@@ -6,13 +6,13 @@ use std::time::Duration;
 use pando_protocol::mail::{AttemptEnd, DeathKind, Letters, Word};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::spec::Attempts;
+use pando_simulation::invariants;
+use pando_simulation::mail::machines::{Health, Kind};
+use pando_simulation::mail::sim::{MailSim, Wanted, at};
+use pando_simulation::mail::story::Story;
+use pando_simulation::rules::dice::Dice;
+use pando_simulation::rules::specs::ms;
 use pando_supervision::mail::report;
-use pando_tests::invariants;
-use pando_tests::mail::machines::{Health, Kind};
-use pando_tests::mail::sim::{MailSim, Wanted, at};
-use pando_tests::mail::story::Story;
-use pando_tests::rules::dice::Dice;
-use pando_tests::rules::specs::ms;
 
 /// More dead letters than any story has.
 const PAGE: report::Page = report::Page { after: 0, limit: 100, whole: false };

@@ -7,10 +7,10 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
 use pando_protocol::view::Verdict;
+use pando_simulation::mail::sim::{Wanted, at};
+use pando_simulation::mail::story::Story;
+use pando_simulation::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
-use pando_tests::mail::sim::{Wanted, at};
-use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::{budget, ms};
 
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {

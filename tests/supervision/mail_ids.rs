@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use pando_protocol::mail::{Duplicates, Letters, NewMessage, Word};
 use pando_protocol::message::{Change, MailChanged};
+use pando_simulation::mail::sim::at;
+use pando_simulation::mail::story::Story;
+use pando_simulation::rules::specs::path;
 use pando_supervision::mail::{ID_OVERHEAD, IDS_BYTES, IDS_KEPT, report};
 use pando_supervision::{Command, RULES};
-use pando_tests::mail::sim::at;
-use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::path;
 
 /// Sends messages and returns their numbers.
 fn send(story: &mut Story, to: &str, count: usize) -> std::ops::Range<u64> {

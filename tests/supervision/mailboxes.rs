@@ -9,16 +9,16 @@ use pando_protocol::message::{Asked, Change, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
+use pando_simulation::invariants::check;
+use pando_simulation::mail::machines::Kind;
+use pando_simulation::mail::sim::{asker, at};
+use pando_simulation::mail::story::Story;
+use pando_simulation::rules::specs::{ms, path};
 use pando_supervision::desired::desired;
 use pando_supervision::mail::report;
 use pando_supervision::parts::Part;
 use pando_supervision::probes::with_sweeps_of;
 use pando_supervision::{Cluster, Command, EventKind, Stamp, apply};
-use pando_tests::invariants::check;
-use pando_tests::mail::machines::Kind;
-use pando_tests::mail::sim::{asker, at};
-use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::{ms, path};
 
 fn of(payload: Vec<u8>) -> Change {
     Change::Send { to: at(), messages: vec![NewMessage::of(payload)], asks: None }

@@ -1,6 +1,7 @@
 //! The rules as short stories, one file a subject.
 
 mod access;
+mod amount;
 mod backups;
 mod busy_clusters;
 mod cases;
@@ -12,14 +13,15 @@ mod determinism;
 mod endings;
 mod event_log;
 mod groups;
-#[cfg(feature = "probes")]
 mod growth;
 mod intensity;
 mod isolation;
 mod jobs;
 mod keys;
-#[cfg(feature = "probes")]
 mod large_groups;
+// The tests need the leader's half of schedules. With its crate, each edit to the rules would compile half of the node.
+#[path = "../../node/consensus/src/schedules.rs"]
+mod leader_schedules;
 mod limits;
 mod liveness;
 mod long_lives;
@@ -30,7 +32,6 @@ mod mail_cases;
 mod mail_failures;
 mod mail_ids;
 mod mailboxes;
-#[cfg(feature = "probes")]
 mod many_children;
 mod nodes;
 mod number_maps;

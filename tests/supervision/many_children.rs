@@ -3,11 +3,11 @@
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::Strategy;
+use pando_simulation::rules::specs::{process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Cluster;
 use pando_supervision::probes::looks;
 use pando_supervision::{Command, EndProof, Stamp, apply};
-use pando_tests::rules::specs::{process, tree};
-use pando_tests::rules::world::World;
 
 /// A tree of so many under one supervisor.
 struct Many {

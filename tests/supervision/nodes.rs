@@ -8,10 +8,10 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::{Intensity, Restart, Strategy, SupervisorSpec};
 use pando_protocol::view::{NodeState, State};
+use pando_simulation::rules::sim::Sim;
+use pando_simulation::rules::specs::{ms, nested, path, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Command, Done, EndProof, EventKind, report};
-use pando_tests::rules::sim::Sim;
-use pando_tests::rules::specs::{ms, nested, path, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn world() -> World {
     let mut world = World::new(&["n1", "n2"]);
@@ -256,6 +256,7 @@ fn a_pool_of_sixty_that_its_group_takes_down_with_a_lost_node_waits_as_long_as_o
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn what_an_operator_restarts_while_a_loss_is_braked_does_not_start_all_at_once() {
     let mut world = World::new(&[]);
     world.join("n1", 300, &[]);

@@ -6,12 +6,12 @@ use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::State;
+use pando_simulation::rules::on_demand::{despawn, spawn};
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::desired::{Assignment, assignment};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, EventKind, Stamp, backup};
-use pando_tests::rules::on_demand::{despawn, spawn};
-use pando_tests::rules::specs::{ms, path, written};
-use pando_tests::rules::world::World;
 
 fn sessions(keys: &str) -> TreeSpec {
     written("name = 't'", &[("s", &format!("max_children = 3\nparameters = ['user', 'plan=free']\n{keys}"))])

@@ -6,9 +6,9 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Restart;
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::EventKind;
-use pando_tests::rules::specs::{budget, ms, nested, path, permanent, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn world() -> World {
     let mut world = World::new(&["n1"]);

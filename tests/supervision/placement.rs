@@ -7,9 +7,9 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{ChildSpec, Strategy, SupervisorSpec};
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{nested, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::EventKind;
-use pando_tests::rules::specs::{nested, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 fn placed(id: &str, edit: impl FnOnce(&mut pando_protocol::spec::ProcessSpec)) -> ChildSpec {
     process(id, |_, spec| edit(spec))

@@ -6,11 +6,11 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Signal, TreeSpec};
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::desired::Local;
 use pando_supervision::placement::balance;
 use pando_supervision::{Command, report};
-use pando_tests::rules::specs::{ms, path, written};
-use pando_tests::rules::world::World;
 
 const START_MS: u64 = 12_000;
 /// A run of this version ends after `START_MS` without having been ready.

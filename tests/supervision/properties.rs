@@ -5,19 +5,21 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use pando_simulation::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
+use pando_simulation::rules::generator;
+use pando_simulation::rules::on_demand;
+use pando_simulation::rules::sim::Sim;
+use pando_simulation::rules::{jobs, outages, planned, policies};
 use pando_supervision::EventKind;
-use pando_tests::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
-use pando_tests::rules::generator;
-use pando_tests::rules::on_demand;
-use pando_tests::rules::sim::Sim;
-use pando_tests::rules::{is_long_run, jobs, outages, planned, policies};
+
+use super::amount::Amount;
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
-/// Sequences of a full run.
-const SEQUENCES: u64 = 5_000;
-/// Sequences of a run without `PANDO_LONG=1`.
-const FEW_SEQUENCES: u64 = 250;
+/// Sequences with everything but the newer features.
+const SEQUENCES: Amount = Amount { few: 20, usual: 250, full: 5_000 };
+/// Sequences for each of the newer features.
+const SEQUENCES_OF_A_FEATURE: Amount = Amount { few: 4, usual: 50, full: 1_000 };
 /// How often each command, observation, change and kind of event must be reached in a full run.
 const LEAST: u64 = 50;
 
@@ -33,10 +35,6 @@ const MENDED: [(u64, &str); 9] = [
     (5_120_409_199, "who crashed before its group moved started on the drained node again"),
     (5_120_503_354, "of two that fit as many nodes, the smaller one chose first"),
 ];
-
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
 
 /// Most sequences follow the newest rules from the start. Some are upgraded half-way, and some never.
 fn raised_after(seed: u64) -> usize {
@@ -60,8 +58,7 @@ fn run(seed: u64, raised_after: usize) -> Result<Coverage, String> {
 
 #[test]
 fn random_sequences_break_no_rule_and_heal() {
-    let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES } else { FEW_SEQUENCES });
+    let (first, count) = SEQUENCES.seeds();
     println!("seeds {first} to {}, {COMMANDS} commands each", first + count - 1);
     let half = |parity: u64| {
         let (mut coverage, mut failures) = (Coverage::default(), Vec::new());
@@ -82,12 +79,13 @@ fn random_sequences_break_no_rule_and_heal() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     coverage.add(&odd);
     println!("{coverage}");
-    if count >= SEQUENCES {
+    if count >= SEQUENCES.full {
         assert_eq!(coverage.short_of(LEAST), Vec::<String>::new(), "not reached often enough");
     }
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn sequences_that_found_a_fault_of_the_rules_pass() {
     for (seed, fault) in MENDED {
         for raised_after in BTreeSet::from([0, raised_after(seed), usize::MAX]) {
@@ -97,6 +95,7 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
     for (run, seed, fault) in [
         (policies::run as fn(_, _) -> _, 394, "a drain stopped the temporary member of a group over and over"),
@@ -148,8 +147,7 @@ fn random_sequences_with_jobs_break_no_rule_and_heal() {
 }
 
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {
-    let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES / 5 } else { FEW_SEQUENCES / 5 });
+    let (first, count) = SEQUENCES_OF_A_FEATURE.seeds();
     let (mut reached, mut failures) = (kinds.map(|kind| (kind, 0)), Vec::new());
     for seed in first..first + count {
         match catch_unwind(|| run(seed, COMMANDS)).unwrap_or_else(|_| Err("the rules panicked".into())) {

@@ -5,21 +5,15 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pando_tests::mail::drive;
-use pando_tests::rules::is_long_run;
+use pando_simulation::mail::drive;
+
+use super::amount::Amount;
 
 /// What happens in one run, before its healing.
 const ACTIONS: usize = 150;
-/// Seeds of a full run.
-const SEEDS: u64 = 2_000;
-/// Seeds of a run without `PANDO_LONG=1`.
-const FEW_SEEDS: u64 = 150;
+const SEEDS: Amount = Amount { few: 20, usual: 150, full: 2_000 };
 /// How often each thing that the books tell apart must be reached in the full run of the first seeds.
 const LEAST: u64 = 3;
-
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
 
 fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
     let result = catch_unwind(AssertUnwindSafe(|| drive::run(seed, ACTIONS)));
@@ -31,8 +25,7 @@ fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 
 #[test]
 fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
-    let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEEDS } else { FEW_SEEDS });
+    let (first, count) = SEEDS.seeds();
     println!("seeds {first} to {}, {ACTIONS} actions each", first + count - 1);
     let half = |parity: u64| {
         let mut reached = BTreeMap::new();
@@ -55,7 +48,7 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
     for (what, times) in &reached {
         println!("{what:<32} {times:>9}");
     }
-    if first == 1 && count >= SEEDS {
+    if first == 1 && count >= SEEDS.full {
         let rare: Vec<_> =
             REACHED.iter().filter(|what| reached.get(*what).is_none_or(|times| *times < LEAST)).collect();
         assert!(rare.is_empty(), "not reached often enough: {rare:?}");

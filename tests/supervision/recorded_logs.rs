@@ -16,13 +16,13 @@ use pando_protocol::codec::{ENTRY_LIMIT, decode, encode};
 use pando_protocol::mail::Letters;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, OnDisconnect, Restart, Strategy};
+use pando_simulation::mail::machines::{Health, Kind};
+use pando_simulation::mail::sim::{MailSim, Wanted, at};
+use pando_simulation::rules::dice::Dice;
+use pando_simulation::rules::replay::replay;
+use pando_simulation::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Batch, Cluster, Command, EndProof, RULES, Stamp, apply};
-use pando_tests::mail::machines::{Health, Kind};
-use pando_tests::mail::sim::{MailSim, Wanted, at};
-use pando_tests::rules::dice::Dice;
-use pando_tests::rules::replay::replay;
-use pando_tests::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
-use pando_tests::rules::world::World;
 
 /// Records anew where it says `rewrite`, as for golden bytes.
 const SWITCH: &str = "PANDO_GOLDEN";
@@ -51,7 +51,7 @@ const STORIES: [(&str, Story); 15] = [
 
 #[test]
 fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rules_was_new() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/rules");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/rules");
     let newest = root.join(format!("v{RULES}"));
     if std::env::var(SWITCH).is_ok_and(|mode| mode == "rewrite") {
         record(&newest);
@@ -78,13 +78,14 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
 #[test]
 fn the_rules_can_be_raised_at_any_entry_of_an_older_log_with_failed_messages() {
     for version in 2..RULES {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/rules/v{version}/mail.log"));
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../fixtures/rules/v{version}/mail.log"));
         let mut cluster = Cluster::default();
         for (stamp, command) in fs::read_to_string(file).expect("it can be read").lines().skip(1).flat_map(entry) {
             apply(&mut cluster, stamp, command);
             let mut raised = cluster.clone();
             apply(&mut raised, stamp, Command::RaiseRules(RULES));
-            pando_tests::invariants::check(&raised).unwrap_or_else(|broken| panic!("version {version}: {broken:?}"));
+            pando_simulation::invariants::check(&raised)
+                .unwrap_or_else(|broken| panic!("version {version}: {broken:?}"));
             let dead = |cluster: &Cluster| cluster.mailbox(&at()).map(|mailbox| mailbox.dead.clone());
             assert_eq!(dead(&raised), dead(&cluster));
         }

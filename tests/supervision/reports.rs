@@ -6,11 +6,11 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, Restart, Strategy};
 use pando_protocol::view::{Explanation, State, Verdict};
+use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::desired::desired;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{next_deadline, report};
-use pando_tests::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn world() -> World {
     let mut world = World::new(&["n1"]);

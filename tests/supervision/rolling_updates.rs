@@ -5,10 +5,10 @@ use pando_protocol::message::{Change, DifferenceKind, Settled};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
 use pando_supervision::tree::specs::differences;
 use pando_supervision::{Command, EventKind, RULES, report};
-use pando_tests::rules::specs::{ms, path, written};
-use pando_tests::rules::world::World;
 
 fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
     written("name = 't'", &[("db", ""), ("web", &format!("count = {count}\nenv.V = '{version}'\n{keys}"))])

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_node::schedules::{JobHold, due_command};
 use pando_protocol::ids::ClientId;
 use pando_protocol::mail::{Leftover, MAX_BATCH, MailboxRow, NewMessage, Sent};
 use pando_protocol::message::{Change, Changed, DifferenceKind, MailChanged, Write};
@@ -10,12 +9,14 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::{SCHEDULED_FOR, SendTime};
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::timestamp;
+use pando_simulation::invariants;
+use pando_simulation::rules::replay::restore;
+use pando_simulation::rules::specs::{path, written};
 use pando_supervision::mail::{SWEPT_AT_ONCE, report};
 use pando_supervision::state::schedules::NextTime;
 use pando_supervision::{Cluster, Command, Done, EventKind, Outcome, RULES, Stamp, apply, backup};
-use pando_tests::invariants;
-use pando_tests::rules::replay::restore;
-use pando_tests::rules::specs::{path, written};
+
+use super::leader_schedules::{JobHold, due_command};
 
 const HOURLY: &str = "schedule = { cron = '0 * * * *' }";
 

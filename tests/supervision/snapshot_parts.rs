@@ -232,6 +232,7 @@ fn full() -> Cluster {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn no_part_of_a_state_at_its_bounds_outgrows_a_section() {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for part in parts(&full()) {
@@ -245,6 +246,7 @@ fn no_part_of_a_state_at_its_bounds_outgrows_a_section() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_state_at_its_bounds_comes_back_from_its_parts() {
     let full = full();
     let back = from_parts(
@@ -254,6 +256,7 @@ fn a_state_at_its_bounds_comes_back_from_its_parts() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn what_is_held_by_a_worker_that_no_mailbox_knows_is_refused() {
     let mut cluster = full();
     cluster.mail.insert(path(0), Arc::default());

@@ -10,11 +10,11 @@ use pando_protocol::message::{Change, DifferenceKind, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, MAX_MEMBERS, Restart, TreeSpec, Work};
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::tree::specs::differences;
 use pando_supervision::{Cluster, Command, Done, EventKind, Stamp, apply};
-use pando_tests::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn plain(children: Vec<ChildSpec>) -> TreeSpec {
     tree("t", |_| {}, children)
@@ -301,6 +301,7 @@ fn a_dry_run_tells_the_difference_and_a_new_order_is_one() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn what_an_apply_changed_fits_into_a_frame_however_long_its_paths_are() {
     let mut cluster = Cluster::default();
     let mut apply_anew = |sequence, spec: &TreeSpec| {

@@ -6,9 +6,9 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, Restart};
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::EventKind;
-use pando_tests::rules::specs::{budget, ms, nested, path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 fn significant(id: &str, restart: Restart) -> ChildSpec {
     process(id, |child, _| {

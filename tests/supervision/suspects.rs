@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pando_protocol::spec::{Attempts, ChildSpec, Strategy};
+use pando_simulation::rules::specs::{nested, path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Command, EventKind, RULES, report};
-use pando_tests::rules::specs::{nested, path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 const A: &str = "/t/a";

@@ -8,9 +8,9 @@ use pando_protocol::message::Change;
 use pando_protocol::session::{Ending, Observation};
 use pando_protocol::spec::{ChildSpec, OnDisconnect};
 use pando_protocol::view::{NodeState, State, Verdict};
+use pando_simulation::rules::specs::{path, permanent, process, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::{Command, Done, EndProof, EventKind, report};
-use pando_tests::rules::specs::{path, permanent, process, tree};
-use pando_tests::rules::world::World;
 
 fn node(name: &str) -> NodeName {
     name.parse().unwrap()

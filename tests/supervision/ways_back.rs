@@ -8,10 +8,10 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ChildSpec, Restart, Strategy, TreeSpec};
 use pando_protocol::view::State;
+use pando_simulation::rules::specs::{budget, nested, permanent, process, tree, with_restart};
+use pando_simulation::rules::world::World;
 use pando_supervision::Command;
 use pando_supervision::cluster::StopReason;
-use pando_tests::rules::specs::{budget, nested, permanent, process, tree, with_restart};
-use pando_tests::rules::world::World;
 
 fn drain(world: &mut World, name: &str) -> Vec<String> {
     let changed = world.change(Change::Drain(name.parse().unwrap())).expect("it can be drained");

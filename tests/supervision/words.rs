@@ -7,10 +7,10 @@ use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
+use pando_simulation::rules::specs::{path, permanent, tree};
+use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Stage;
 use pando_supervision::{Command, Done, EndProof, ReportedLeadership, Stamp};
-use pando_tests::rules::specs::{path, permanent, tree};
-use pando_tests::rules::world::World;
 
 fn world() -> World {
     let mut world = World::new(&["n1", "n2"]);

@@ -93,7 +93,7 @@ impl Transition<'_> {
         self.mail().settle_mail();
         self.apply_rulings(); // Only older rules have any, and these charge no budget.
         self.update_index();
-        if cfg!(feature = "probes") {
+        if cfg!(probes) {
             assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
         }
     }

@@ -1,4 +1,4 @@
-//! Lets tests count the work of the rules without a clock. Without the feature `probes` this compiles to nothing.
+//! Lets tests count the work of the rules without a clock. In a release build this compiles to nothing.
 
 use std::cell::Cell;
 
@@ -10,7 +10,7 @@ thread_local! {
 /// The rules look at a member, a worker, a dead letter or a line of a queue.
 #[inline]
 pub(crate) fn look() {
-    if cfg!(feature = "probes") {
+    if cfg!(probes) {
         LOOKS.set(LOOKS.get() + 1);
     }
 }
@@ -22,7 +22,7 @@ pub fn looks() -> u64 {
 
 /// Messages that one entry of the log sweeps on this thread.
 pub fn swept_at_once() -> usize {
-    if cfg!(feature = "probes") { SWEPT.get() } else { SWEPT_AT_ONCE }
+    if cfg!(probes) { SWEPT.get() } else { SWEPT_AT_ONCE }
 }
 
 /// Runs `body` with smaller sweeps, so that a few messages take several entries of the log.

@@ -14,7 +14,6 @@
 
 mod beats;
 mod deliveries;
-#[cfg(any(test, feature = "fixtures"))]
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
 mod lease_task;

@@ -15,7 +15,6 @@ pub mod applies;
 mod context;
 #[cfg(feature = "traces")]
 mod export;
-#[cfg(any(test, feature = "fixtures"))]
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
 mod handling;

@@ -94,7 +94,6 @@ impl Credentials {
     }
 
     /// Those that never change.
-    #[cfg(any(test, feature = "fixtures"))]
     pub fn fixed(identity: Identity) -> Self {
         Self { shown: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
     }

@@ -28,7 +28,6 @@ pub use credentials::Credentials;
 pub use peers::{Lane, Peers};
 pub use server::IncomingStream;
 
-#[cfg(any(test, feature = "fixtures"))]
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
 mod greeting;

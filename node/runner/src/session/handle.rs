@@ -66,7 +66,6 @@ impl RunnerHandle {
     }
 
     /// A handle without a runner, for tests that send no requests.
-    #[cfg(any(test, feature = "fixtures"))]
     pub fn to_nobody() -> Self {
         Self::new().0
     }

@@ -1,0 +1,194 @@
+//! The benchmark: what Pando does beside what its peers do, on the same machine and in the same run.
+//! Run it with `cargo run --release -p pando-bench [ROW…]`.
+//!
+//! ```text
+//!        main ── arguments ──► subjects, each with rows ──► table, or JSON; and the table and the chart for docs/benchmarks.md
+//!                                 │
+//!                                 ├── supervision: restart, failover, always, idle, many, busy
+//!                                 ├── size and load: fleet, overload, growth, terminal
+//!                                 ├── services: addresses
+//!                                 ├── the log: commands, gaps
+//!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
+//!                                 ├── actors: python, keys, asking
+//!                                 └── peers: their own daemons and clients, as processes; and the floor
+//! ```
+//!
+//! A run of a subject measures all of its rows: first Pando, then each peer, nobody beside another. Each has daemons of its own
+//! in each run. A run that panics is a fault of its rows, and the next one goes on. Messages come by `protocol::client`, and go to workers by `protocol::worker`: there is no private path. The same
+//! program is the worker, where a node starts it.
+//!
+//! It does not profile: it says the CPU time that each process took for a message, which is less noisy than the clock on a machine
+//! that does other things too.
+//!
+//! To add a row: name it in `rows`, and measure it in the subject that it belongs to; a new subject is one more file.
+
+mod addresses;
+mod agents;
+mod always;
+mod arguments;
+mod asking;
+mod busy;
+mod chart;
+mod commands;
+mod cost;
+mod dashboard;
+mod failover;
+mod fleet;
+mod gaps;
+mod growth;
+mod idle;
+mod keys;
+mod leader;
+mod load;
+mod many;
+mod measured;
+mod memory;
+mod over_http;
+mod overload;
+mod page;
+mod peers;
+mod poison;
+mod python;
+mod restart;
+mod rows;
+mod table;
+mod terminal;
+mod throughput;
+mod worker;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Parser;
+use pando_protocol::worker::SOCKET_VARIABLE;
+use tokio::runtime::Runtime;
+
+use self::arguments::Arguments;
+use self::measured::{Measured, Results};
+use self::rows::{Peer, Row, Subject};
+use pando_tests::cluster::{Cluster, Options, SHIPPED_LOGS};
+use pando_tests::programs;
+
+/// Three nodes as they are outside of tests, which log more: that takes time of what is measured.
+async fn cluster() -> Cluster {
+    Cluster::with(Options { logs: SHIPPED_LOGS, ..Options::shipped_timers() }).await
+}
+
+/// Measures what the command line names, or works where a node started this program.
+///
+/// 0: every run was right, whatever its numbers; 1: one was wrong (a message lost, an innocent one charged) or broke off; 2: usage.
+fn main() -> ExitCode {
+    pando_tests::wait::be_precise();
+    if std::env::var_os(SOCKET_VARIABLE).is_some() {
+        return worker::main();
+    }
+    if let Some(result) = std::env::var_os(asking::RESULT_VARIABLE) {
+        return asking::main(result.as_ref());
+    }
+    let arguments = Arguments::parse();
+    match measure(&arguments) {
+        Ok(results) => {
+            print!("{}", if arguments.json { table::json(&results) } else { table::text(&results) });
+            if results.are_right() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }
+        Err(error) => {
+            eprintln!("bench: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
+    load::check_disk()?;
+    let runtime = Runtime::new().context("no runtime")?;
+    let rows = if arguments.rows.is_empty() { Row::all().to_vec() } else { arguments.rows.clone() };
+    let mut results = Results::new(rows, arguments.runs);
+    write_files(arguments, &results)?;
+    for subject in Subject::ALL {
+        if !results.rows().iter().any(|row| row.subject() == subject) {
+            continue;
+        }
+        for run in 1..=arguments.runs {
+            eprintln!("{subject:?}: run {run} of {}", arguments.runs);
+            let once = || runtime.block_on(measure_once(subject, arguments));
+            let ours = unless_it_panics(once);
+            let ours = ours.unwrap_or_else(|why| Measured::fault(format!("run {run} broke off: {why}")));
+            results.add(subject, None, &Ok(ours));
+            if let Some(baseline) = &arguments.baseline {
+                programs::use_other(Some(baseline.canonicalize().context("cannot find the folder of --baseline")?));
+                results.add(subject, Some(Peer::Baseline), &unless_it_panics(once));
+                programs::use_other(None);
+            }
+            for peer in subject.peers() {
+                let theirs = unless_it_panics(|| peers::run(*peer, subject)).flatten();
+                results.add(subject, Some(*peer), &theirs);
+            }
+        }
+        if let Err(error) = write_files(arguments, &results) {
+            eprintln!("bench: {error:#}");
+        }
+    }
+    Ok(results)
+}
+
+fn write_files(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
+    for (file, text) in [(&arguments.markdown, page::page(results)), (&arguments.chart, chart::chart(results))] {
+        if let Some(file) = file {
+            std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        }
+    }
+    Ok(())
+}
+
+async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
+    let time = Duration::from_secs(arguments.seconds);
+    match subject {
+        Subject::Commands => commands::run().await,
+        Subject::Restart => restart::run().await,
+        Subject::Failover => failover::run().await,
+        Subject::Forwarding => addresses::throughput().await,
+        Subject::ServiceWaits => addresses::waits().await,
+        Subject::Gaps => gaps::run().await,
+        Subject::AlwaysFailing => always::run().await,
+        Subject::Idle => idle::run().await,
+        Subject::ManyChildren => many::run().await,
+        Subject::Fleet => fleet::run(arguments.agents).await,
+        Subject::Dashboard => dashboard::run().await,
+        Subject::Busy => busy::run(time).await,
+        Subject::Throughput => throughput::run().await,
+        Subject::OverHttp => over_http::run().await,
+        Subject::Python => python::run().await,
+        Subject::Keys => keys::share().await,
+        Subject::Asking => asking::run().await,
+        Subject::MillionKeys => keys::million().await,
+        Subject::Failing => poison::failing().await,
+        Subject::Aborting => poison::aborting().await,
+        Subject::Leader => leader::run().await,
+        Subject::Memory => memory::run().await,
+        Subject::Overload => overload::run(time).await,
+        Subject::Terminal => terminal::run().await,
+        Subject::Growth => growth::run().await,
+    }
+}
+
+/// What `run` gives, or the first line of what it panicked with: the rest stands on standard error.
+fn unless_it_panics<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let said = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        said.and_then(|said| said.lines().next()).unwrap_or("a panic without words").to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_that_panics_says_why_and_ends_nobody_else() {
+        let run = || -> u32 { panic!("waited {}\nlast seen: nothing", "10s") };
+        assert_eq!(unless_it_panics(run), Err("waited 10s".to_owned()));
+        assert_eq!(unless_it_panics(|| 3), Ok(3));
+    }
+}

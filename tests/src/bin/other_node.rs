@@ -1,0 +1,7 @@
+//! Another build of the current node, for tests of upgrades. With the feature `traces`, it can send traces.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    pando_node::program::main(pando_supervision::RULES)
+}
