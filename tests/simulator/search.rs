@@ -111,7 +111,7 @@ fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     let faults: String = faults.iter().map(|fault| format!(" {fault}")).collect();
     println!(
         "seed {seed} breaks \"{promise}\": {details}\n  \
-         cargo run --release -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds} --trace --faults{faults}"
+         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds} --trace --faults{faults}"
     );
     outcome
 }

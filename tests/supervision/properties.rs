@@ -16,9 +16,9 @@ use super::amount::Amount;
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
-/// Sequences with everything but the newer features.
+/// Sequences of the basic generator.
 const SEQUENCES: Amount = Amount { few: 20, usual: 250, full: 5_000 };
-/// Sequences for each of the newer features.
+/// Sequences of each generator that adds a feature, such as updates or jobs.
 const SEQUENCES_OF_A_FEATURE: Amount = Amount { few: 4, usual: 50, full: 1_000 };
 /// How often each command, observation, change and kind of event must be reached in a full run.
 const LEAST: u64 = 50;

@@ -63,7 +63,7 @@ impl Transition<'_> {
         *self.cluster = merged(saved, take(self.cluster));
         self.counted.clear();
         self.room_changed = true;
-        // The backup was saved without nodes, so its pools on every node are empty.
+        // The backup was saved without nodes, so its pools on every node are empty. Released rules leave them so.
         self.nodes_changed |= self.cluster.follows(RULES_8);
         let text =
             format!("a backup with {} was restored", quantity(self.cluster, self.cluster.trees.len(), "[tree|trees]"));
