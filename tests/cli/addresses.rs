@@ -41,7 +41,7 @@ async fn start(options: Options, keys: &str) -> Option<(Cluster, SocketAddr)> {
         return None;
     }
     let (cluster, address) = (Cluster::with(options).await, free_socket());
-    cluster.apply_once_rules_are_raised(&spec(address, keys)).await;
+    cluster.apply(&spec(address, keys)).await;
     cluster.whole("/t").await;
     cluster.service_entry().await;
     Some((cluster, address))
@@ -210,7 +210,7 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
     cluster.node("n2").terminate();
     cluster.node("n2").wait_for_end();
     let far = "place = { require = ['name=n2'] }";
-    cluster.apply_once_rules_are_raised(&spec(crowded, far)).await;
+    cluster.apply(&spec(crowded, far)).await;
     cluster.apply(&spec(other, far).replacen("'t'", "'u'", 1)).await;
     for address in [crowded, other] {
         _ = wait_until_blocking("the voter to listen", SOON, || TcpStream::connect(address), Result::is_ok);

@@ -23,7 +23,7 @@ async fn long_empty_and_uncertain_answers_follow_the_standards() {
     let options = Options { voters: 1, agents: 1, timers, flags, own_flags, ..Options::default() };
     let mut cluster = Cluster::with(options).await;
     let pool = "count = 16\nports.http = 'auto'\nplace.require = ['name=n2']\n";
-    cluster.apply_once_rules_are_raised(&(sleepers("name = 'shop'", &["web"]) + pool)).await;
+    cluster.apply(&(sleepers("name = 'shop'", &["web"]) + pool)).await;
     // The kernel would answer from 127.0.0.1, and dig would ignore that.
     let dig = |words: &str| {
         let server = ["-r", "@127.0.0.2", "-p", &port, "+ignore", "+tries=1", "+time=2"];
@@ -68,7 +68,7 @@ async fn a_restarted_voter_does_not_answer_from_its_old_state() {
         return;
     }
     let mut cluster = Cluster::start().await;
-    cluster.apply_once_rules_are_raised(&sleepers("name = 'old'", &["a"])).await;
+    cluster.apply(&sleepers("name = 'old'", &["a"])).await;
     cluster.make_leader("n1").await;
     cluster.node("n3").kill();
     // The voter needs a while to get through these entries.

@@ -24,7 +24,7 @@ async fn start(cluster: &Cluster, count: u32, mailbox: &str, recycle_after: Opti
     let command = format!("['python3', {worker:?}, {runs:?}{limit}]");
     let spec =
         format!("name = 't'\n[[children]]\nid = 'w'\ncount = {count}\ncommand = {command}\nmailbox = {{ {mailbox} }}");
-    cluster.apply_once_rules_are_raised(&spec).await;
+    cluster.apply(&spec).await;
     cluster.whole("/t").await;
     true
 }
@@ -161,7 +161,7 @@ async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_ou
         "name = 't'\n[[children]]\nid = 'w'\ncommand = [{program:?}, 'work', '--concurrency=40', '--', 'sh', '-c', '{script}']\n\
          mailbox = {{ max_attempts = 1, schedule = [{{ cron = '* * * * * *' }}] }}"
     );
-    cluster.apply_once_rules_are_raised(&spec).await;
+    cluster.apply(&spec).await;
     spec_file(&cluster, "t.toml", &spec);
     let applied = pando(&cluster, "apply t.toml").with_code(0);
     assert!(applied.stderr.contains("only 16 messages run at once"), "{applied:?}");
@@ -195,11 +195,7 @@ async fn a_failed_tree_is_in_the_log_of_the_node_once() {
 async fn a_payload_for_which_the_handler_finds_no_command_becomes_a_dead_letter() {
     let cluster = one_node().await;
     let command = format!("[{:?}, 'work', '--', 'sh']", programs::folder().join("pando"));
-    cluster
-        .apply_once_rules_are_raised(&format!(
-            "name = 't'\n[[children]]\nid = 'w'\ncount = 1\ncommand = {command}\nmailbox = {{}}"
-        ))
-        .await;
+    cluster.apply(&format!("name = 't'\n[[children]]\nid = 'w'\ncount = 1\ncommand = {command}\nmailbox = {{}}")).await;
     send(&cluster, ["no-such-program".into(), "true".into()]);
     assert_eq!((emptied(&cluster), restarts(&cluster, "crash").await), ([1, 1, 3], [0.0, 3.0]));
 }

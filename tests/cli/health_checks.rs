@@ -13,7 +13,7 @@ use super::{one_node, pando};
 /// Applies the tree `t` with the child `a`, which runs a script in the folder of the cluster.
 async fn apply(cluster: &Cluster, script: &str, keys: &str) {
     let child = format!("id = 'a'\ncommand = ['sh', '-c', {script:?}]\ncwd = {:?}\n{keys}", cluster.folder());
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
+    cluster.apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
 }
 
 /// Waits until the output of a command contains a text.

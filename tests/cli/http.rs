@@ -22,7 +22,7 @@ async fn start(options: Options) -> Option<(Cluster, Curl)> {
         return None;
     }
     let mut cluster = Cluster::with(Options { http: true, ..options }).await;
-    cluster.apply_once_rules_are_raised(&spec()).await;
+    cluster.apply(&spec()).await;
     wait_until("the rules with tokens", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES))
         .await;
     cluster.whole("/t").await;

@@ -37,7 +37,7 @@ fn assert_no_time_ran_twice(cluster: &Cluster) {
 #[tokio::test]
 async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
-    cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
+    cluster.apply(&noting(&cluster, "* * * * * *")).await;
     // The leader dies before, while and after it writes the entry.
     for offset in [-3, 1, 6] {
         start_after(&cluster, human::now()).await;
@@ -55,7 +55,7 @@ async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
 #[tokio::test]
 async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session() {
     let mut cluster = Cluster::with(Options { voters: 1, ..Options::short_lease() }).await;
-    cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
+    cluster.apply(&noting(&cluster, "* * * * * *")).await;
     start_after(&cluster, 0).await;
     // No run may be under way when the node dies.
     pando(&cluster, "job pause t/j").with_code(0);
@@ -80,7 +80,7 @@ async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session(
 async fn a_run_that_dies_with_its_node_has_failed_and_the_next_time_runs_elsewhere() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
     spec_file(&cluster, "hold", "");
-    cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
+    cluster.apply(&noting(&cluster, "* * * * * *")).await;
     let (time, node) = start_after(&cluster, 0).await;
     let job = |cluster: &Cluster| pando(cluster, "job ls --output json").json()[0].clone();
     wait_until("times to be skipped", SOON, async || job(&cluster), |job| job["skipped"].as_u64() > Some(0)).await;
@@ -102,7 +102,7 @@ async fn an_operator_sees_runs_and_pauses_jobs() {
     };
     let backup = child("backup", "echo saving; test -e disk", "cron = '0 3 29 2 *'\nzone = 'Europe/Berlin'");
     let slow = child("slow", "sleep 600", "cron = '0 3 29 2 *'\ntimeout = '100ms'");
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\n{backup}")).await;
+    cluster.apply(&format!("name = 't'\n{backup}")).await;
     let migrate = child("migrate", "test -e database && sleep 0.2 && touch schema", "job = true");
     let web = child("web", "test -e schema && exec sleep 600", "after = 'migrate'\nrestart = 'temporary'");
     spec_file(&cluster, "t.toml", &format!("name = 't'\n{backup}{slow}{migrate}{web}"));
@@ -153,7 +153,7 @@ async fn an_operator_sees_runs_and_pauses_jobs() {
 async fn output_that_nobody_asked_for_goes_to_the_log() {
     let cluster = one_node().await;
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
-    cluster.apply_once_rules_are_raised(&format!("{worker}\nmailbox = {{}}")).await;
+    cluster.apply(&format!("{worker}\nmailbox = {{}}")).await;
     assert_eq!(pando(&cluster, "ask t/w secret").with_code(0).stdout.trim_end(), "secret");
     ["send t/w first", "send t/w second"].into_iter().for_each(|line| _ = pando(&cluster, line).with_code(0));
     let log = async || pando(&cluster, "logs t/w").stdout;
@@ -165,7 +165,7 @@ async fn output_that_nobody_asked_for_goes_to_the_log() {
 async fn apply_warns_about_a_cron_job_that_no_node_can_take() {
     let cluster = one_node().await;
     let spec = noting(&cluster, "@yearly");
-    cluster.apply_once_rules_are_raised(&spec).await;
+    cluster.apply(&spec).await;
     for (keys, is_warned) in [("", false), ("place.require = ['disk=ssd']", true), ("slots = 60000", true)] {
         spec_file(&cluster, "t.toml", &format!("{spec}\n{keys}"));
         let ran = pando(&cluster, "apply t.toml").with_code(0);

@@ -74,7 +74,7 @@ async fn redirect_stderr_keeps_the_order_of_both_streams() {
     let cluster = one_node().await;
     let spec = format!("name = 't'\n{}", child("a", "echo 1 >&2; echo 2; echo 3 >&2"));
     cluster.bring_up(&spec).await;
-    cluster.apply_once_rules_are_raised(&(spec + "redirect_stderr = true")).await;
+    cluster.apply(&(spec + "redirect_stderr = true")).await;
     assert_eq!(texts(&printed(&cluster, "logs /t/a --tail 3", "|", 3)), ["1", "2", "3"]);
     pando(&cluster, "kill /t/a SIGKILL").with_code(0);
     printed(&cluster, "history /t/a", "│ 2", 1);

@@ -71,7 +71,7 @@ async fn two_of_three_voters_do_not_restart_at_once() {
     let cluster = Cluster::start().await;
     // The children take long to stop, so a node that has begun its upgrade is not back soon.
     let slow = "count = 3\nshutdown = '50s'\nstop_signal = 'SIGCONT'\ncommand = ['sleep', '1000']";
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 'p'\n{slow}")).await;
+    cluster.apply(&format!("name = 't'\n[[children]]\nid = 'p'\n{slow}")).await;
     cluster.whole("/t").await;
     let upgrade = |node| cluster.client().call(Call::Upgrade { node: name(node), restart: true, force: false }, SOON);
     let answers = format!("{:?}", tokio::join!(upgrade("n2"), upgrade("n3")));

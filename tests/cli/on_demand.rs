@@ -103,7 +103,7 @@ async fn spawn_with_wait_tells_a_quick_success_from_a_quick_failure() {
     let cluster = start(1, 0).await;
     let keys = "max_children = 1\nrestart = 'temporary'\nnormal_exit = [0, 3]\nparameters = ['code']\n\
         ready.notify = true\ncommand = ['sh', '-c', 'exit $PANDO_PARAM_CODE']";
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 's'\n{keys}")).await;
+    cluster.apply(&format!("name = 't'\n[[children]]\nid = 's'\n{keys}")).await;
     for (code, expected) in [(0, 0), (1, 1), (3, 0)] {
         let ran = pando(&cluster, &format!("spawn t/s job --set code={code} --wait")).with_code(expected);
         assert!((ran.stdout + &ran.stderr).contains(&format!("exit code {code} after")));

@@ -15,7 +15,7 @@ use super::{one_node, pando, spec_file};
 async fn paused_with(cluster: &Cluster, schedules: &str) {
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
     let spec = |schedules: &str| format!("{worker}\nmailbox.schedule = [{schedules}]");
-    cluster.apply_once_rules_are_raised(&spec("")).await;
+    cluster.apply(&spec("")).await;
     pando(cluster, "mailbox pause t/w").with_code(0);
     spec_file(cluster, "t.toml", &spec(schedules));
     pando(cluster, "apply t.toml").with_code(0);

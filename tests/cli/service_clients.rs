@@ -51,7 +51,7 @@ impl Service {
             return None;
         }
         let started = Self { cluster: Cluster::with(options).await, address: free_socket() };
-        started.cluster.apply_once_rules_are_raised(&started.spec(service, keys)).await;
+        started.cluster.apply(&started.spec(service, keys)).await;
         started.cluster.whole("/t").await;
         started.cluster.service_entry().await;
         Some(started)

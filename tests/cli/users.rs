@@ -13,7 +13,7 @@ use super::{one_node, pando};
 
 async fn apply(cluster: &Cluster, script: &str, keys: &str) {
     let child = format!("id = 'a'\ncommand = ['sh', '-c', {script:?}]\n{keys}");
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
+    cluster.apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
 }
 
 #[tokio::test]

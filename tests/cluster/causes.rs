@@ -126,7 +126,7 @@ async fn a_leader_with_a_wrong_clock_hands_over_and_disturbs_no_schedule() {
     let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
     let Some(clock) = clock::FakeClock::of(&mut cluster, "n3").await else { return };
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
-    cluster.apply_once_rules_are_raised(&format!("{worker}\nmailbox = {{}}")).await;
+    cluster.apply(&format!("{worker}\nmailbox = {{}}")).await;
     cluster.done(&["mailbox", "pause", "/t/w"]);
     cluster.apply(&format!("{worker}\nmailbox.schedule = [{{ cron = '* * * * * *', payload = 'tick' }}]")).await;
     cluster.done(&["send", "/t/w", "later", "--delay", "1h"]);

@@ -138,7 +138,7 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
         fs::read_to_string(cluster.folder().join("t.toml")).unwrap()
     };
     // Unlike `pando apply`, this does not download ahead, so the three workers ask at once.
-    cluster.apply_once_rules_are_raised(&use_url("/run", "downloaded")).await;
+    cluster.apply(&use_url("/run", "downloaded")).await;
     cluster.whole("/t").await;
     prints(&cluster, "downloaded on n1").await;
     done(&cluster, "apply t.toml");
@@ -170,7 +170,7 @@ async fn a_download_that_stalls_is_named_and_tried_again() {
     let (cluster, (server, asked)) = (one_voter(0).await, serve());
     let sum = Checksum::of(script("downloaded").as_bytes());
     write_spec(&cluster, &format!("files = [{{ from = '{server}/shaky', to = 'run', sha256 = '{sum}', mode = 755 }}]"));
-    cluster.apply_once_rules_are_raised(&fs::read_to_string(cluster.folder().join("t.toml")).unwrap()).await;
+    cluster.apply(&fs::read_to_string(cluster.folder().join("t.toml")).unwrap()).await;
     let explain = async || done(&cluster, "explain /t/a");
     wait_until("the reason", SOON, explain, |text| text.contains("waits: n1 downloads \"run\"")).await;
     wait_until("the third try", SOON * 2, async || asked.lock().unwrap().len(), |tries| *tries == 3).await;

@@ -107,7 +107,7 @@ async fn freeze_under_load(voters: usize, leader: &str) {
     let frozen_for = if is_long { Duration::from_secs(60) } else { GATE_LEASE * 2 };
     let (mut cluster, mut disk) = three_nodes(voters, if is_long { Timers::Shipped } else { GATE_TIMERS }).await;
     for (tree, spec) in [("/steady", STEADY), ("/crashing", CRASHING), ("/load", LOAD)] {
-        cluster.apply_once_rules_are_raised(spec).await;
+        cluster.apply(spec).await;
         cluster.whole(tree).await;
     }
     if cluster.leader().await != leader {
@@ -146,7 +146,7 @@ fn a_frozen_leader_with_too_much_unsynced_is_replaced_and_no_child_is_lost() {
     in_namespace(async {
         let (cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;
         for (tree, spec) in [("/steady", STEADY), ("/load", LOAD)] {
-            cluster.apply_once_rules_are_raised(spec).await;
+            cluster.apply(spec).await;
             cluster.whole(tree).await;
         }
         if cluster.leader().await != "n3" {

@@ -78,7 +78,7 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
     let timers = if is_long_run() { Timers::Shipped } else { Timers::PATIENT };
     let mut cluster = Cluster::with(Options { timers, own_flags, ..Options::default() }).await;
-    cluster.apply_once_rules_are_raised(&spec(&cluster)).await;
+    cluster.apply(&spec(&cluster)).await;
     for (tree, strategy) in GROUPS {
         cluster.apply(&group(&cluster, tree, strategy)).await;
     }

@@ -29,7 +29,7 @@ async fn every_message_is_done_or_dead_and_charged_exactly_whoever_kills_its_wor
     let cluster = Cluster::start().await;
     let python = repository().join("examples/workers/worker.py");
     cluster
-        .apply_once_rules_are_raised(&format!(
+        .apply(&format!(
             r#"
 name = "t"
 [[children]]
@@ -81,7 +81,7 @@ async fn a_command_for_each_message_is_a_worker_too() {
     let cluster = Cluster::start().await;
     let script = repository().join("examples/workers/handle.sh");
     cluster
-        .apply_once_rules_are_raised(&format!(
+        .apply(&format!(
             r#"
 name = "t"
 [[children]]
@@ -128,7 +128,7 @@ async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_onc
     let script = cluster.folder().join("worker.py");
     std::fs::write(&script, ANSWERS_THE_SECOND).expect("a script");
     let spec = format!("name = 't'\n[[children]]\nid = 'a'\ncommand = ['python3', {script:?}]\nmailbox = {{}}\n");
-    cluster.apply_once_rules_are_raised(&spec).await;
+    cluster.apply(&spec).await;
     for (done, more, code) in [(1, [].as_slice(), 0), (2, ["--fail-fast"].as_slice(), 7)] {
         cluster.whole("/t").await;
         let words = [["ask", "/t/a", "who?", "--timeout", "60s"].as_slice(), more].concat();
@@ -159,7 +159,7 @@ async fn another_handling_timeout_counts_for_the_message_that_a_worker_works_on(
     let spec = |mailbox| {
         format!("name = 't'\n[[children]]\nid = 'a'\ncommand = ['python3', {script:?}]\nmailbox = {{ {mailbox} }}\n")
     };
-    cluster.apply_once_rules_are_raised(&spec("handling_timeout = '10m'")).await;
+    cluster.apply(&spec("handling_timeout = '10m'")).await;
     cluster.whole("/t").await;
     let first = cluster.row("/t/a").await.incarnation;
     send(&cluster, "/t/a", ["hello".to_owned()].into_iter()).await;
@@ -176,7 +176,7 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
     let cluster = Cluster::start().await;
     let tree =
         "name = 't'\n[[children]]\nid = 'p'\ncommand = ['mail-worker']\ncount = 2\nmailbox = { max_attempts = 1 }\n";
-    cluster.apply_once_rules_are_raised(tree).await;
+    cluster.apply(tree).await;
     cluster.whole("/t").await;
     // Each worker is alone with what it sets aside.
     for (turn, payloads) in [["reject 1", "fail 2", "abort 3"], ["reject 4", "fail 5", "abort 6"]].iter().enumerate() {
@@ -228,7 +228,7 @@ async fn the_example_of_three_policies_runs_and_shows_what_the_manual_says() {
     let cluster = Cluster::start().await;
     let example = repository().join("examples/poison");
     let tree = std::fs::read_to_string(example.join("poison.toml")).expect("the example");
-    cluster.apply_once_rules_are_raised(&tree).await;
+    cluster.apply(&tree).await;
     let pando = cluster.cli_command(&[]);
     let programs = FilePath::new(pando.get_program()).parent().expect("a folder");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("a PATH"));

@@ -219,7 +219,7 @@ impl Witness {
         let (program, beats) = (env!("CARGO_BIN_EXE_witness"), cluster.folder().join("beats"));
         let command = format!("['{program}', '{}', '--stop-takes', '{stop_takes}']", beats.display());
         let child = format!("id = 'a'\ncommand = {command}\nready = {{ notify = true }}\n{keys}");
-        cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\n{child}")).await;
+        cluster.apply(&format!("name = 't'\n[[children]]\n{child}")).await;
         cluster.whole("/t").await;
         Self { beats, first: cluster.row("/t/a").await, home: cluster.home("/t/a").await }
     }
@@ -255,7 +255,7 @@ impl Witness {
 }
 
 async fn web_pool(cluster: &Cluster) -> Vec<TreeRow> {
-    cluster.apply_once_rules_are_raised(WEB_POOL).await;
+    cluster.apply(WEB_POOL).await;
     cluster.whole("/t").await;
     for node in NODES {
         // Each node has the routes to all three workers.

@@ -26,7 +26,7 @@ command = ["mail-worker"]
 backoff = { base = "10ms", cap = "100ms" }
 mailbox = { max_attempts = 3 }
 "#;
-    cluster.apply_once_rules_are_raised(tree).await;
+    cluster.apply(tree).await;
     cluster.whole("/t").await;
     for (turn, victim) in ["agent", "voter", "leader", "nobody"].into_iter().enumerate() {
         let first = AT_ONCE * u32::try_from(turn).expect("four");

@@ -62,7 +62,7 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_third_relea
 async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
     let program = Some(second_release().join("pando-node"));
     let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::default() }).await;
-    cluster.apply_once_rules_are_raised(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
+    cluster.apply(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
     std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
     let run = |cluster: &Cluster, script: &str, input: &str| {
         let input = std::fs::File::open(cluster.folder().join(input)).unwrap();
@@ -107,11 +107,7 @@ async fn go_back_to(release: PathBuf, version: u32) {
     let hold = format!("--hold-rules={version}");
     let flags = vec!["--log-size".into(), "1".into()];
     let mut cluster = Cluster::with(Options { program: Some(old.clone()), flags, ..Options::default() }).await;
-    cluster
-        .apply_once_rules_are_raised(
-            "name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}",
-        )
-        .await;
+    cluster.apply("name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}").await;
     cluster.node("n1").set_flag(&hold);
     for node in ["n1", "n2", "n3"] {
         upgrade(&mut cluster, node).await;
@@ -152,7 +148,7 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
         ..Options::shipped_timers()
     })
     .await;
-    cluster.apply_once_rules_are_raised(&waiting("waiting", 600)).await;
+    cluster.apply(&waiting("waiting", 600)).await;
     cluster
         .bring_up(&format!(
             "name = 't'\n{}[[children]]\nid = 'w'\ncount = 6\ncommand = ['mail-worker']\nmailbox = {{}}\n",

@@ -83,7 +83,7 @@ fn large_replies_cross_thin_links() {
         let cluster = with_children(shipped_nodes(3)).await;
         let command = format!("['{}', 'work', '--', 'cat']", programs::folder().join("pando").display());
         let spec = format!("name = 'w'\n[[children]]\nid = 'echo'\ncommand = {command}\nmailbox = {{}}\n");
-        cluster.apply_once_rules_are_raised(&spec).await;
+        cluster.apply(&spec).await;
         cluster.whole("/w").await;
         cluster.make_leader(&cluster.others(&cluster.home("/w/echo").await)[0]).await;
         let nodes = cluster.others("");
@@ -132,7 +132,7 @@ async fn with_workers(options: Options) -> Cluster {
     let (pando, handled) = (programs::folder().join("pando"), cluster.folder().join("handled"));
     let command = format!("['{}', 'work', '--', 'sh', '-c', 'wc -c >> {}']", pando.display(), handled.display());
     let spec = format!("name = 'w'\n[[children]]\nid = 'pool'\ncount = 3\ncommand = {command}\nmailbox = {{}}\n");
-    cluster.apply_once_rules_are_raised(&spec).await;
+    cluster.apply(&spec).await;
     cluster.whole("/w").await;
     cluster
 }

@@ -15,7 +15,7 @@ async fn a_child_that_kills_its_nodes_is_quarantined_and_its_siblings_run_on() {
         "[[children]]\nid = 'killer'\ncwd = {folder:?}\n\
          command = ['sh', '-c', 'until kill -9 $(cat $PANDO_NODE.pid); do sleep 0.1; done; exec sleep 1000']"
     );
-    cluster.apply_once_rules_are_raised(&(sleepers("name = 't'", &["a", "b", "c", "d"]) + &killer)).await;
+    cluster.apply(&(sleepers("name = 't'", &["a", "b", "c", "d"]) + &killer)).await;
     let revive = async || {
         for node in cluster.nodes() {
             if state_of(node.pid()) == Some('Z') {

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 /// Sends far more than the nodes can hold to a mailbox without a worker. Returns the refusal.
 async fn fill(cluster: &Cluster) -> String {
-    cluster.apply_once_rules_are_raised(&(waiting("t", 1) + "mailbox = { max_bytes = '512MiB' }\n")).await;
+    cluster.apply(&(waiting("t", 1) + "mailbox = { max_bytes = '512MiB' }\n")).await;
     cluster.bring_up(&sleepers("name = 'ok'", &["a", "b", "c"])).await;
     let children = cluster.all_children();
     std::fs::write(cluster.folder().join("lines"), format!("{}\n", "x".repeat(10_000)).repeat(2_000)).unwrap();
@@ -59,7 +59,7 @@ async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_
     let cluster =
         Cluster::with(Options { voters: 1, flags: vec!["--memory-limit=96".into()], ..Options::shipped_timers() })
             .await;
-    cluster.apply_once_rules_are_raised(&(waiting("t", 1) + "mailbox = {}\n")).await;
+    cluster.apply(&(waiting("t", 1) + "mailbox = {}\n")).await;
     let with_file = |text: String, words: &[&str]| {
         std::fs::write(cluster.folder().join("file.toml"), text).unwrap();
         said(&cluster.cli(&[words, &["file.toml"]].concat()))

@@ -20,7 +20,7 @@ fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
 async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::with(Options { agents: 1, ..Options::default() }).await;
-    cluster.apply_once_rules_are_raised(&waiting("first", 1)).await;
+    cluster.apply(&waiting("first", 1)).await;
     let level = |depth: usize| format!("[[{}]]\nid = '{}'\n", vec!["children"; depth].join("."), "x".repeat(63));
     let levels: String = (1..=14).map(level).collect();
     let spec =
@@ -38,7 +38,7 @@ async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
 async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answered() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::start().await;
-    cluster.apply_once_rules_are_raised(&waiting("many", 1_000)).await;
+    cluster.apply(&waiting("many", 1_000)).await;
     let follower = cluster.others(&cluster.leader().await).remove(0);
     let is_over = AtomicBool::new(false);
     let poll = || {
@@ -72,7 +72,7 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
     let child = |id| format!("{{id='c{id}',command=['x'],mailbox={{}},place={{require=['no=where']}}}},\n");
     let children: String = (1..10_000).map(child).collect();
     for tree in 0..10 {
-        cluster.apply_once_rules_are_raised(&format!("name = 't{tree}'\nchildren = [{children}]\n")).await;
+        cluster.apply(&format!("name = 't{tree}'\nchildren = [{children}]\n")).await;
     }
     assert_eq!(done_at(&cluster, "n2", &["tree"]).lines().count(), 1 + 100_000);
     assert_eq!(done_at(&cluster, "n2", &["mailbox"]).lines().count(), 1 + 99_990);

@@ -141,6 +141,13 @@ impl Cluster {
     pub async fn with(options: Options) -> Self {
         let cluster = Self::prepare(&options);
         cluster.all_up().await;
+        let own_flags = cluster.nodes.keys().flat_map(|name| (options.own_flags)(name.as_str()));
+        let holds_rules = own_flags.chain(options.flags.clone()).any(|flag| flag.starts_with("--hold-rules"));
+        // Until a new cluster has raised its rules, it refuses mailboxes, tokens and much else. Other programs may know other rules.
+        if options.program.is_none() && !holds_rules {
+            let rules = async || cluster.status().await.rules;
+            wait_until("the rules to be raised", SOON, rules, |rules| rules.is_none_or(|version| version > 1)).await;
+        }
         cluster
     }
 

@@ -46,7 +46,7 @@ pub async fn try_all(cluster: &Cluster) -> Vec<Duration> {
     let child = |id, keys| format!("{{ id = '{id}', command = ['x'], place.require = ['no=where'], {keys} }}");
     let template = child("template", "max_children = 2, parameters = ['p']");
     let children = [child("a", "mailbox = {}"), child("b", "mailbox = {}"), template].join(", ");
-    cluster.apply_once_rules_are_raised(&format!("name = 't'\nchildren = [{children}]")).await;
+    cluster.apply(&format!("name = 't'\nchildren = [{children}]")).await;
     for bytes in [1 << 30, (1 << 30) + 1] {
         // The file is sparse, so it takes no space.
         let file = std::fs::File::create(cluster.folder().join(format!("{bytes}.bin")));

@@ -82,9 +82,7 @@ impl Overload {
             Cluster::with(Options { flags, http: true, logs: SHIPPED_LOGS, ..Options::shipped_timers() }).await;
         let worker =
             |id| format!("[[children]]\nid = '{id}'\ncommand = ['mail-worker']\nmailbox = {{ prefetch = 100 }}\n");
-        cluster
-            .apply_once_rules_are_raised(&format!("name = 'mail'\n{}{}count = 3\n", worker("single"), worker("bulk")))
-            .await;
+        cluster.apply(&format!("name = 'mail'\n{}{}count = 3\n", worker("single"), worker("bulk"))).await;
         cluster.whole("/mail").await;
         cluster.bring_up(&(sleepers("name = 'ok'", &["a", "b", "c"]) + &talker(100_000))).await;
         let (innocent, term) = (cluster.tree().await, cluster.status().await.term);

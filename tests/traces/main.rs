@@ -72,7 +72,7 @@ command = ["mail-worker"]
 backoff = { base = "10ms", cap = "100ms" }
 mailbox = { max_attempts = 2 }
 "#;
-    cluster.apply_once_rules_are_raised(tree).await;
+    cluster.apply(tree).await;
     cluster.whole("/t").await;
     let header = format!("traceparent=00-{TRACE}-{CALLER}-01");
     cluster.done(&["send", "/t/fed", "abort 7", "--id", "seven", "--header", &header]);

@@ -27,7 +27,7 @@ pub async fn run() -> Measured {
         "name = 'asker'\n[[children]]\nid = 'ask'\ncommand = [{own:?}]\nsends_to = ['{MAILBOX}']\n\
          env = {{ {RESULT_VARIABLE} = {result:?} }}\nrestart = 'temporary'"
     );
-    load.cluster.apply_once_rules_are_raised(&spec).await;
+    load.cluster.apply(&spec).await;
     load.cluster.whole("/asker").await;
     let mut measured = Measured::default();
     for (who, child) in [("client", "/asker/ask"), ("worker", MAILBOX)] {

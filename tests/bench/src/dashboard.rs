@@ -22,7 +22,7 @@ const IDLE: Duration = Duration::from_secs(12);
 
 pub async fn run() -> Measured {
     let mut cluster = super::cluster().await;
-    cluster.apply_once_rules_are_raised(&waiting("large", 9_998)).await;
+    cluster.apply(&waiting("large", 9_998)).await;
     let (client, mut measured) = (Arc::new(cluster.client_of("n1")), Measured::default());
     client.page(&PageRequest::default()).await.expect("the first page");
     for number in 1..=10 {

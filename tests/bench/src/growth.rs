@@ -63,9 +63,7 @@ async fn dead_letters(cluster: &Cluster, count: u32) -> Vec<(Row, Duration)> {
     let worker = std::env::current_exe().expect("the path of this program");
     let mailbox = "{ max_attempts = 1, prefetch = 100, max_messages = 1000000, max_bytes = '512MiB' }";
     cluster
-        .apply_once_rules_are_raised(&format!(
-            "name = 'dead'\n[[children]]\nid = 'w'\ncommand = [{worker:?}]\nmailbox = {mailbox}\n"
-        ))
+        .apply(&format!("name = 'dead'\n[[children]]\nid = 'w'\ncommand = [{worker:?}]\nmailbox = {mailbox}\n"))
         .await;
     // Failures would make the worker sick, and it would then get one message a minute.
     std::fs::write(cluster.folder().join("lines"), "reject\n".repeat(count as usize)).expect("a file");
@@ -94,7 +92,7 @@ async fn dead_letters(cluster: &Cluster, count: u32) -> Vec<(Row, Duration)> {
 async fn replay() -> f64 {
     let mut cluster = cluster().await;
     let began = Instant::now();
-    cluster.apply_once_rules_are_raised(&waiting("waiting", 9_998)).await;
+    cluster.apply(&waiting("waiting", 9_998)).await;
     cluster
         .apply("name = 'crash'\n[[children]]\nid = 'c'\ncount = 100\nintensity = 'unlimited'\ncommand = ['false']\n")
         .await;

@@ -54,7 +54,7 @@ impl Load {
              mailbox.max_attempts = 3\nmailbox.prefetch = {PREFETCH}\n\
              mailbox.max_messages = 2000000\nmailbox.max_bytes = \"512MiB\"\n"
         );
-        cluster.apply_once_rules_are_raised(&spec).await;
+        cluster.apply(&spec).await;
         cluster.whole("/bench").await;
         let (client, leader) = (Arc::new(cluster.client_of_all()), cluster.leader().await);
         Self { cluster, client, leader }

@@ -29,10 +29,10 @@ pub async fn run() -> Measured {
          env = {{ PYTHONPATH = {library:?}, BENCH_FOLDER = {folder:?}, BENCH_MESSAGES = {MESSAGES} }}"
     );
     let worker = format!("name = 'bench'\n[[children]]\nid = 'work'\n{child}\nmailbox = {{ prefetch = {PREFETCH} }}");
-    cluster.apply_once_rules_are_raised(&worker).await;
+    cluster.apply(&worker).await;
     cluster.whole("/bench").await;
     let sender = format!("name = 'sender'\n[[children]]\nid = 'send'\n{child}\nsends_to = ['{MAILBOX}']");
-    cluster.apply_once_rules_are_raised(&format!("{sender}\nrestart = 'temporary'")).await;
+    cluster.apply(&format!("{sender}\nrestart = 'temporary'")).await;
 
     let look = async || fs::read_to_string(folder.join("rates")).ok();
     let rates = wait_until("the rates of the sender", LIMIT, look, Option::is_some).await.unwrap_or_default();

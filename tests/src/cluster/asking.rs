@@ -11,20 +11,12 @@ use super::{Cluster, SOON, said};
 use crate::wait::wait_until;
 
 impl Cluster {
-    /// Applies a spec in TOML.
-    ///
-    /// # Panics
-    /// Where it is refused.
-    pub async fn apply(&self, toml: &str) -> Changed {
-        self.change(Change::Apply(parsed(toml))).await.unwrap_or_else(|error| panic!("apply: {error}"))
-    }
-
-    /// Applies a spec in TOML as soon as every voter is known to know the rules that it needs: a new cluster raises its rules a
-    /// moment after it is up, and refuses it before.
+    /// Applies a spec in TOML. A new or upgraded cluster raises its rules a moment after it is up, so this waits for the rules
+    /// that the spec needs.
     ///
     /// # Panics
     /// Where it is refused for another reason, or still refused after [`SOON`].
-    pub async fn apply_once_rules_are_raised(&self, toml: &str) -> Changed {
+    pub async fn apply(&self, toml: &str) -> Changed {
         let spec = parsed(toml);
         let look = async || self.change(Change::Apply(spec.clone())).await;
         let has_rules = |applied: &Result<_, ClientError>| {
