@@ -164,7 +164,9 @@ fn as_killed(folder: &Path) -> TempDir {
     for part in ["", "log"] {
         for entry in fs::read_dir(folder.join(part)).unwrap() {
             let entry = entry.unwrap();
-            if entry.file_type().unwrap().is_file() {
+            // An unfinished snapshot may be renamed at any moment, and a start would remove it anyway.
+            let is_unfinished = entry.path().extension().is_some_and(|extension| extension == "tmp");
+            if !is_unfinished && entry.file_type().unwrap().is_file() {
                 fs::copy(entry.path(), copy.path().join(part).join(entry.file_name())).unwrap();
             }
         }
@@ -225,6 +227,8 @@ async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_sam
     assert!(retaining.await.unwrap_err().is_cancelled());
     let before = node.state();
     node.raft.shutdown().await.unwrap();
+    // Raft does not wait until a purge is on disk.
+    node.log.sync().await.unwrap();
     let killed = as_killed(folder.path());
     let again = Node::start(killed.path(), RULES).await;
     assert_eq!(again.state(), before);
