@@ -5,24 +5,24 @@
 //!   card of a voter ────────────► any other node ─────────┘
 //! ```
 //!
-//! [`crate::transport::affiliation`] compares the cards of two nodes.
+//! [`pando_node_host::transport::affiliation`] compares the cards of two nodes.
 
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_host::directory::Directory;
+use pando_node_host::disk::{Disk, remedy};
+use pando_node_host::transport::Affiliation;
 use pando_protocol::added;
 use pando_protocol::ids::ClusterId;
 use pando_supervision::Command;
 use rand::Rng;
 
 use crate::config::Config;
-use crate::control::Control;
-use crate::directory::Directory;
-use crate::disk::{Disk, remedy};
-use crate::freshness::FreshnessTracker;
-use crate::transport::Affiliation;
 
 /// The file with the id. Older builds ignore it.
 const FILE: &str = "cluster.id";
@@ -41,7 +41,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {
     if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
-        crate::restart::forbid_restart();
+        pando_node_host::restart::forbid_restart();
         bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
     }
     let file = config.data.join(FILE);
@@ -113,7 +113,7 @@ pub async fn follow_state(affiliation: Affiliation, control: Control, freshness:
 /// Waits until another cluster claims this node, and notes that in the data folder. Returns why the node must end.
 pub async fn until_superseded(affiliation: &Affiliation, disk: &Disk) -> String {
     let why = affiliation.superseded().await;
-    crate::restart::forbid_restart();
+    pando_node_host::restart::forbid_restart();
     _ = tokio::time::timeout(WRITE_LIMIT, save(disk, SUPERSEDED, format!("{why}\n"))).await;
     with_advice(&why, disk.folder())
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
+use pando_node_consensus::storage::retention::DEFAULT_LOG_BYTES;
+use pando_node_frontends::http::HttpsConfig;
+use pando_node_host::traces::Collector;
 use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::spec::Label;
 
 use self::values::{AddressOrOff, CommaList};
-use crate::http::HttpsConfig;
-use crate::storage::retention::DEFAULT_LOG_BYTES;
-use crate::traces::Collector;
 
 /// A lease lasts at least this many of the longest election, so that an election fits into it with room to spare.
 const ELECTIONS_IN_A_LEASE: u32 = 6;
@@ -48,7 +48,7 @@ pub struct Arguments {
     voters: Vec<CommaList<(NodeName, String)>>,
     /// Never create a cluster; wait to be added with `pando cluster members add`. --voters names existing voters to
     /// contact
-    #[arg(long, env = "PANDO_NODE_JOIN", value_parser = crate::switch::switch)]
+    #[arg(long, env = "PANDO_NODE_JOIN", value_parser = pando_node_frontends::switch::switch)]
     join: bool,
     /// A label of this node, for placement: key=value
     #[arg(long = "label", env = "PANDO_NODE_LABELS", value_name = "KEY=VALUE", value_parser = values::labels)]
@@ -78,7 +78,7 @@ pub struct Arguments {
     #[arg(long, env = "PANDO_NODE_HTTPS_KEY", value_name = "FILE", requires = "https_cert")]
     https_key: Option<PathBuf>,
     /// Serve /metrics only to callers with the token or certificate of a viewer or admin
-    #[arg(long, env = "PANDO_NODE_PRIVATE_METRICS", value_parser = crate::switch::switch)]
+    #[arg(long, env = "PANDO_NODE_PRIVATE_METRICS", value_parser = pando_node_frontends::switch::switch)]
     private_metrics: bool,
     /// Requests per second that one IP address may make to the HTTP API and the web page
     #[arg(long, env = "PANDO_NODE_HTTP_RATE", default_value_t = 5_000, value_name = "N", value_parser = values::rate)]

@@ -11,7 +11,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, RaftLogReader};
+use pando_node_consensus::raft::sealed::Sealed;
+use pando_node_consensus::raft::types::{self, Types};
+use pando_node_consensus::raft::wire::{
+    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, LogId, Membership, Payload,
+    RaftMember, Request, SnapshotHeader, SnapshotProgress, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
+    entry_frame, entry_in,
+};
+use pando_node_consensus::storage::format::{StoredMembership, decode_payload, encode_payload};
+use pando_node_consensus::storage::identity::DataFolder;
+use pando_node_consensus::storage::log::{LogOptions, LogStore};
+use pando_node_consensus::storage::snapshot::{Header, SnapshotStore};
+use pando_node_host::directory::{self, Directory, KnownMembers};
+use pando_node_host::memory::capacity::Capacity;
+use pando_node_host::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem};
+use pando_node_host::transport::detour::Hop;
+use pando_node_host::transport::liveness::FirstWord;
 use pando_node_host::trends::{Mark, Metric, NodeSample, TrendRecord};
+use pando_node_runner::record::SessionRecord;
+use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::codec;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
@@ -25,25 +43,6 @@ use pando_protocol::spec::{ResourceLimits, Signal};
 use pando_protocol::task_streams::{StreamStep, TaskCall};
 use pando_protocol::trouble::Trouble;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
-
-use crate::directory::{self, Directory, KnownMembers};
-use crate::memory::capacity::Capacity;
-use crate::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem};
-use crate::raft::sealed::Sealed;
-use crate::raft::types::{self, Types};
-use crate::raft::wire::{
-    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, LogId, Membership, Payload,
-    RaftMember, Request, SnapshotHeader, SnapshotProgress, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
-    entry_frame, entry_in,
-};
-use crate::runner::record::SessionRecord;
-use crate::runner::record::scope::ProcessScope;
-use crate::storage::format::{StoredMembership, decode_payload, encode_payload};
-use crate::storage::identity::DataFolder;
-use crate::storage::log::{LogOptions, LogStore};
-use crate::storage::snapshot::{Header, SnapshotStore};
-use crate::transport::detour::Hop;
-use crate::transport::liveness::FirstWord;
 
 #[tokio::test]
 async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_were() {
@@ -219,7 +218,12 @@ fn words_between_nodes(golden: &mut Golden) {
     let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
     golden.values(
         "Card",
-        &[crate::transport::affiliation::Card { cluster, address, members: vec![member], is_confirmed: true }],
+        &[pando_node_host::transport::affiliation::Card {
+            cluster,
+            address,
+            members: vec![member],
+            is_confirmed: true,
+        }],
     );
     let name = || "n1".parse().unwrap();
     golden.values("Hop", &[Hop::To { voter: name(), channel: 6 }, Hop::From { node: name(), channel: 6 }]);

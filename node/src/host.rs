@@ -8,19 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::messages::Configuration;
+use pando_node_guard::{GuardLock, ObituaryContext, deliver, mark, sweep};
+use pando_node_host::disk::remedy;
+use pando_node_host::threads::Pool;
+use pando_node_host::transport;
+use pando_node_runner::children::{Machine, ThisMachine};
+use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::ObituaryReply;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::disk::remedy;
-use crate::guard::cgroups::Cgroups;
-use crate::guard::messages::Configuration;
-use crate::guard::{GuardLock, ObituaryContext, deliver, mark, sweep};
-use crate::runner::children::{Machine, ThisMachine};
-use crate::runner::record::scope::ProcessScope;
-use crate::threads::Pool;
-use crate::transport;
 
 /// The guard and the reapers of an earlier node process have this long to release the data folder.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);

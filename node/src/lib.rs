@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each part is a crate that uses only those below it. [`node::run`] builds them and connects them with handles and
-//! channels. This crate exports their modules again, for tests and simulations.
+//! channels.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
@@ -27,14 +27,3 @@ mod session_tests;
 mod stream_router;
 mod systemd;
 pub mod voter;
-
-pub use pando_node_api::{self as api, local, read_queue};
-pub use pando_node_consensus::{
-    control, freshness, instruments, raft, schedules, sessions, storage, survivor, troubles, types,
-};
-pub use pando_node_frontends::{http, services, switch, telemetry, web};
-pub use pando_node_guard as guard;
-pub use pando_node_host::{
-    builds, deadline, directory, disk, memory, peer, played, restart, threads, traces, transport, trends, upgrade,
-};
-pub use pando_node_runner as runner;

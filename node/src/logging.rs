@@ -5,12 +5,12 @@ mod backlog;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use pando_node_guard::journal;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{Directive, LevelFilter};
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::backlog::Backlog;
-use crate::guard::journal;
 
 /// Standard error belongs to the whole process, and so do the lines that wait for it.
 static BACKLOG: Backlog = Backlog::new();
@@ -42,7 +42,7 @@ impl Drop for FlushOnDrop {
 #[expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 pub fn start(warn: impl Fn(String)) -> FlushOnDrop {
     let filter = filter(&std::env::var("PANDO_LOG").unwrap_or_default(), &warn);
-    crate::guard::sys::use_one_c_heap();
+    pando_node_guard::sys::use_one_c_heap();
     let thread = std::thread::Builder::new().name("pando-stderr".into());
     if let Err(error) = thread.spawn(|| BACKLOG.copy_to(io::stderr())) {
         warn(format!("the node logs nothing, because it cannot start a thread: {error}"));
@@ -147,7 +147,10 @@ mod tests {
             tracing::debug!(target: "pando_node_consensus::storage", "storage");
             tracing::debug!(target: "pando_node_runner::session", "runner");
         };
-        assert_eq!(logged("pando_node::raft=debug,pando_node::runner::session=debug", log), ["raft", "runner"]);
+        assert_eq!(
+            logged("pando_node_consensus::raft=debug,pando_node_runner::session=debug", log),
+            ["raft", "runner"]
+        );
         assert_eq!(logged("pando_node=debug", log), ["raft", "storage", "runner"]);
     }
 

@@ -11,6 +11,23 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use pando_node_api::local::LocalChildren;
+use pando_node_api::read_queue::ReadQueue;
+use pando_node_api::{Api, NodeSocket};
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, take_beat};
+use pando_node_frontends::http;
+use pando_node_frontends::services::{self, DnsSockets, ServiceSetup};
+use pando_node_frontends::web::Dashboard;
+use pando_node_guard::GuardLock;
+use pando_node_host::deadline::until_stopped;
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::{liveness, server};
+use pando_node_host::upgrade::AfterShutdown;
+use pando_node_runner::children::{ChildOptions, ChildProcesses};
+use pando_node_runner::voters::{OwnVoter, connect};
+use pando_node_runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
 use pando_protocol::session::NodeRole;
 use rand::Rng;
 use tokio::sync::mpsc;
@@ -18,29 +35,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
-use crate::api::{Api, NodeSocket};
 use crate::config::Config;
-use crate::control::Control;
-use crate::deadline::until_stopped;
-use crate::freshness::FreshnessTracker;
-use crate::guard::GuardLock;
 use crate::host::{Host, Linux};
-use crate::http;
-use crate::local::LocalChildren;
-use crate::read_queue::ReadQueue;
 use crate::resources::{FolderClaim, Resources};
-use crate::runner::children::{ChildOptions, ChildProcesses};
-use crate::runner::voters::{OwnVoter, connect};
-use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
-use crate::services::{self, DnsSockets, ServiceSetup};
-use crate::sessions::{LeaseTask, LeaseTaskHandle, take_beat};
 use crate::stream_router::{StreamHandlers, StreamRouter};
 use crate::systemd;
-use crate::threads::Pool;
-use crate::transport::{liveness, server};
-use crate::upgrade::AfterShutdown;
 use crate::voter::ControlPlane;
-use crate::web::Dashboard;
 
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
@@ -94,11 +94,15 @@ impl StartedNode {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
-            let follow = crate::telemetry::traces::follow(control, resources.traces.clone(), resources.cluster.clone());
+            let follow = pando_node_frontends::telemetry::traces::follow(
+                control,
+                resources.traces.clone(),
+                resources.cluster.clone(),
+            );
             tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
         // Played children have no processes that could connect.
-        let node_socket = crate::played::surroundings().is_none().then(NodeSocket::open).transpose();
+        let node_socket = pando_node_host::played::surroundings().is_none().then(NodeSocket::open).transpose();
         let node_socket = node_socket.context("cannot open the socket through which children send")?;
         let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
         let runner = RunnerParts::start(claim, sessions.clone(), socket_name, &resources, &mut tasks).await?;
@@ -123,7 +127,7 @@ impl StartedNode {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
         // Played children use no memory or CPU, and nobody looks at the plots of a simulation.
-        if crate::played::surroundings().is_none() {
+        if pando_node_host::played::surroundings().is_none() {
             let counts = resources.service_counts.clone();
             let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
             tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(Box::new(connections))), &Pool::Work.handle());
@@ -194,7 +198,7 @@ fn serve_api(
         let identify = crate::cluster_id::follow_state(peers.affiliation().clone(), control.clone(), freshness.clone());
         tasks.spawn(until_stopped(stop, identify));
         tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
-        let follow = crate::api::file_upkeep::run(resources.files.clone(), control, freshness);
+        let follow = pando_node_api::file_upkeep::run(resources.files.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
     if let Some((control, upkeep)) = control.zip(upkeep) {

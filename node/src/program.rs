@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+use pando_node_guard as guard;
+use pando_node_guard::{journal, launcher};
+use pando_node_host::{builds, threads, upgrade};
 use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
 use crate::config::{Arguments, Config, environment};
-use crate::guard::{journal, launcher};
-use crate::{builds, guard, host, logging, node, systemd, threads, upgrade};
+use crate::{host, logging, node, systemd};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
@@ -138,7 +140,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             tracing::error!(why, "the node ends");
             logging::flush();
             complain(&why);
-            ExitCode::from(if crate::restart::is_restart_forbidden() { USAGE } else { START_AGAIN })
+            ExitCode::from(if pando_node_host::restart::is_restart_forbidden() { USAGE } else { START_AGAIN })
         }
     }
 }

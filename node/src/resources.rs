@@ -4,6 +4,23 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
+use pando_node_consensus::storage::identity::DataFolder;
+use pando_node_consensus::troubles::Troubles;
+use pando_node_frontends::http::HttpPorts;
+use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::{GuardLock, ownership};
+use pando_node_host::builds;
+use pando_node_host::deadline::until_stopped;
+use pando_node_host::directory::Directory;
+use pando_node_host::disk::Disk;
+use pando_node_host::memory::Memory;
+use pando_node_host::threads::Pool;
+use pando_node_host::traces::Traces;
+use pando_node_host::transport::node_port::{self, NodeListener};
+use pando_node_host::transport::{Credentials, Peers};
+use pando_node_host::upgrade::Upgrade;
+use pando_node_runner::files::NodeFiles;
+use pando_node_runner::record::SessionRecord;
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::Tuning;
 use pando_protocol::session::Build;
@@ -11,26 +28,9 @@ use rand::Rng;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::builds;
 use crate::cluster_id;
 use crate::config::{Config, NetworkProfile};
-use crate::deadline::until_stopped;
-use crate::directory::Directory;
-use crate::disk::Disk;
-use crate::guard::cgroups::Cgroups;
-use crate::guard::{GuardLock, ownership};
 use crate::host::Host;
-use crate::http::HttpPorts;
-use crate::memory::Memory;
-use crate::runner::files::NodeFiles;
-use crate::runner::record::SessionRecord;
-use crate::storage::identity::DataFolder;
-use crate::threads::Pool;
-use crate::traces::Traces;
-use crate::transport::node_port::{self, NodeListener};
-use crate::transport::{Credentials, Peers};
-use crate::troubles::Troubles;
-use crate::upgrade::Upgrade;
 
 /// What all parts of a node share.
 pub struct Resources {
@@ -69,7 +69,7 @@ pub struct Resources {
     /// The troubles that it knows of.
     pub troubles: Troubles,
     /// The clients of services that connect to it.
-    pub service_counts: crate::services::ServiceCounts,
+    pub service_counts: pando_node_frontends::services::ServiceCounts,
     /// Ends all its tasks.
     pub stop: CancellationToken,
 }

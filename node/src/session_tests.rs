@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_consensus::sessions::stream;
+use pando_node_host::directory::Directory;
+use pando_node_host::transport::IncomingStream;
+use pando_node_host::transport::detour::Detours;
+use pando_node_host::transport::fixture::{Cluster, LIMIT};
+use pando_node_runner::voters::{Heard, connect};
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::message::Channel;
@@ -12,13 +18,6 @@ use pando_protocol::spec::{Command, ProcessSpec};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-
-use crate::directory::Directory;
-use crate::runner::voters::{Heard, connect};
-use crate::sessions::stream;
-use crate::transport::IncomingStream;
-use crate::transport::detour::Detours;
-use crate::transport::fixture::{Cluster, LIMIT};
 
 const SESSION: SessionId = SessionId(1);
 
@@ -29,7 +28,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
     let (_voters, mut heard, _tasks) =
-        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
+use pando_node_api::{Api, may_open};
+use pando_node_consensus::control::Control;
+use pando_node_consensus::raft::service::Service;
+use pando_node_consensus::sessions::{self, LeaseTaskHandle};
+use pando_node_frontends::web::Dashboard;
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::server::Streams;
+use pando_node_host::transport::{IncomingStream, detour};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::message::Channel;
 use tokio_util::sync::CancellationToken;
-
-use crate::api::{Api, may_open};
-use crate::control::Control;
-use crate::raft::service::Service;
-use crate::sessions::{self, LeaseTaskHandle};
-use crate::threads::Pool;
-use crate::transport::server::Streams;
-use crate::transport::{IncomingStream, detour};
-use crate::web::Dashboard;
 
 /// The parts that serve streams.
 pub struct StreamHandlers {

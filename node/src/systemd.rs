@@ -8,12 +8,11 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pando_node_api::local::LocalChildren;
+use pando_node_consensus::troubles::Troubles;
+use pando_node_host::threads::Pool;
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::safe_text::one_line;
-
-use crate::local::LocalChildren;
-use crate::threads::Pool;
-use crate::troubles::Troubles;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The node renews its status and feeds the watchdog this often, unless the watchdog needs more.

@@ -5,35 +5,37 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use futures_util::FutureExt;
+use pando_node_consensus::control::{ChangeRequest, Control, EventFeed, ProofRequest, Proposal, Published, members_of};
+use pando_node_consensus::instruments::Instruments;
+use pando_node_consensus::raft::config::{RaftTimes, raft_config};
+use pando_node_consensus::raft::fatal::reason;
+use pando_node_consensus::raft::network::{Deadlines, Network};
+use pando_node_consensus::raft::proposer::Proposer;
+use pando_node_consensus::raft::service::{Evidence, Service};
+use pando_node_consensus::raft::state_machine::{RULES, Rules, StateMachine};
+use pando_node_consensus::raft::votes::{Election, VotingLog};
+use pando_node_consensus::raft::{
+    Raft, bootstrap, campaign, leader_record, leadership, members, progress, questions, raising,
+};
+use pando_node_consensus::sessions::MARGIN;
+use pando_node_consensus::storage::identity::DataFolder;
+use pando_node_consensus::storage::log::{Cut, LogOptions, LogStore};
+use pando_node_consensus::storage::retention::{Limits, Retention};
+use pando_node_consensus::storage::snapshot::SnapshotStore;
+use pando_node_consensus::troubles::WallClock;
+use pando_node_host::deadline::until_stopped;
+use pando_node_host::directory::Directory;
+use pando_node_host::memory::Memory;
+use pando_node_host::memory::capacity::Capacities;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::{Credentials, Peers};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::control::{ChangeRequest, Control, EventFeed, ProofRequest, Proposal, Published, members_of};
-use crate::deadline::until_stopped;
-use crate::directory::Directory;
-use crate::instruments::Instruments;
-use crate::memory::Memory;
-use crate::memory::capacity::Capacities;
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::raft::config::{RaftTimes, raft_config};
-use crate::raft::fatal::reason;
-use crate::raft::network::{Deadlines, Network};
-use crate::raft::proposer::Proposer;
-use crate::raft::service::{Evidence, Service};
-use crate::raft::state_machine::{RULES, Rules, StateMachine};
-use crate::raft::votes::{Election, VotingLog};
-use crate::raft::{Raft, bootstrap, campaign, leader_record, leadership, members, progress, questions, raising};
 use crate::resources::Resources;
-use crate::sessions::MARGIN;
-use crate::storage::identity::DataFolder;
-use crate::storage::log::{Cut, LogOptions, LogStore};
-use crate::storage::retention::{Limits, Retention};
-use crate::storage::snapshot::SnapshotStore;
-use crate::threads::Pool;
-use crate::transport::{Credentials, Peers};
-use crate::troubles::WallClock;
 
 /// The running control plane.
 pub struct ControlPlane {

@@ -6,10 +6,10 @@
 
 use std::fmt::Debug;
 
-use pando_node::guard::messages::{FromGuard, FromReaper, ToGuard, ToReaper};
-use pando_node::peer::{PeerAnswer, PeerCall, PeerItem};
-use pando_node::raft::wire;
-use pando_node::transport::liveness::FirstWord;
+use pando_node_consensus::raft::wire;
+use pando_node_guard::messages::{FromGuard, FromReaper, ToGuard, ToReaper};
+use pando_node_host::peer::{PeerAnswer, PeerCall, PeerItem};
+use pando_node_host::transport::liveness::FirstWord;
 use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, VERSION, decode, encode, frame};
 use rand::rngs::StdRng;

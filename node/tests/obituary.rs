@@ -10,11 +10,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use pando_node::guard::messages::{
+use pando_node_guard::messages::{
     Configuration, FromGuard, MESSAGE_LIMIT, Outlives, RunId, StartOrder, ToGuard, VoterAddress,
 };
-use pando_node::guard::socket::{self, Parcel};
-use pando_node::guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
+use pando_node_guard::socket::{self, Parcel};
+use pando_node_guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::session::ObituaryReply;
 
@@ -22,7 +22,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 fn main() {
     if std::env::args().nth(1).as_deref() == Some("guard") {
-        pando_node::guard::main(&mut report);
+        pando_node_guard::main(&mut report);
     }
     the_death_of_a_node_is_reported_once_all_is_gone();
     a_node_that_leaves_is_not_reported();

@@ -11,11 +11,10 @@ use std::process::Command as StdCommand;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pando_node::guard::messages::FromGuard;
-use pando_node::guard::{BootTime, GuardLock, find_marked, mark};
-use pando_node::runner::children::{ChildOptions, ChildProcesses};
-use pando_node::runner::logs;
-use pando_node::runner::{ChildEvent, ChildOrder, Processes, RunStart};
+use pando_node_guard::messages::FromGuard;
+use pando_node_guard::{BootTime, GuardLock, find_marked, mark};
+use pando_node_runner::children::{ChildOptions, ChildProcesses};
+use pando_node_runner::{ChildEvent, ChildOrder, Processes, RunStart, logs};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use pando_node::control::members_of;
+use pando_node_consensus::control::members_of;
 
 use crate::books::Books;
 use crate::machine::Machine;

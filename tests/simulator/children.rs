@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use pando_node::guard::messages::{EndedHow, RunEnding, StartOrder};
+use pando_node_guard::messages::{EndedHow, RunEnding, StartOrder};
 use pando_protocol::ids::SessionId;
 use pando_protocol::spec::Signal;
 use serde_json::{Value, json};

@@ -5,9 +5,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use pando_node::guard::messages::{Configuration, FromGuard, FromReaper, MESSAGE_LIMIT, RunId, ToGuard, ToReaper};
-use pando_node::guard::socket::{self, Parcel};
-use pando_node::guard::{BootTime, GuardAction, GuardInput, GuardRules};
+use pando_node_guard::messages::{Configuration, FromGuard, FromReaper, MESSAGE_LIMIT, RunId, ToGuard, ToReaper};
+use pando_node_guard::socket::{self, Parcel};
+use pando_node_guard::{BootTime, GuardAction, GuardInput, GuardRules};
 use pando_protocol::ids::SessionId;
 
 use crate::books::Books;

@@ -11,12 +11,12 @@ use anyhow::Result;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use pando_node::guard::cgroups::Cgroups;
-use pando_node::guard::messages::Configuration;
-use pando_node::guard::{BootTime, GuardLock, LOCK_FILE};
 use pando_node::host::Host;
-use pando_node::runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine};
-use pando_node::runner::record::scope::ProcessScope;
+use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::messages::Configuration;
+use pando_node_guard::{BootTime, GuardLock, LOCK_FILE};
+use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine};
+use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::ids::SessionId;
 use tokio_util::sync::CancellationToken;
 

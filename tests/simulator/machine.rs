@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use clap::Parser;
 use pando_node::config::{Arguments, Config};
-use pando_node::control::Control;
 use pando_node::node::StartedNode;
-use pando_node::runner::children::Machine as _;
+use pando_node_consensus::control::Control;
+use pando_node_runner::children::Machine as _;
 use tokio::task::JoinHandle;
 
 use crate::books::Books;

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use anyhow::Result;
-use pando_node::guard::messages::{Configuration, VoterAddress};
-use pando_node::transport::liveness::{FirstWord, read_frame};
+use pando_node_guard::messages::{Configuration, VoterAddress};
+use pando_node_host::transport::liveness::{FirstWord, read_frame};
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::tls;
 use pando_protocol::codec;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_node::types::LogId;
+use pando_node_consensus::types::LogId;
 use pando_protocol::added::KEYS;
 use pando_simulation::invariants;
 use pando_supervision::Cluster;

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use pando_node::played::{Connections, PlayedStream, Surroundings, Work};
+use pando_node_host::played::{Connections, PlayedStream, Surroundings, Work};
 use quinn::AsyncUdpSocket;
 
 use crate::network::{self, Network};

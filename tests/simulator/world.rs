@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pando_node::control::Control;
+use pando_node_consensus::control::Control;
 use pando_protocol::client::certs::Authority;
 use pando_protocol::client::identity::Role;
 
@@ -78,7 +78,7 @@ impl World {
     fn new(seed: u64, folder: &Path) -> Self {
         c_library::seed(seed);
         c_library::set_wall_clock(FIRST_WALL_MS);
-        pando_node::played::install(&Played);
+        pando_node_host::played::install(&Played);
         shared().random = Random::new(seed, 4);
         let setup = Setup::of(seed);
         let nodes = setup.machines.len();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pando_node::runner::voters::assignments::Assignments;
-use pando_node::sessions::SentAssignments;
+use pando_node_consensus::sessions::SentAssignments;
+use pando_node_runner::voters::assignments::Assignments;
 use pando_protocol::codec::{ENTRY_LIMIT, decode};
 use pando_protocol::session::LeaderWord;
 use pando_supervision::desired::desired;

@@ -6,9 +6,11 @@ mod targets;
 
 use std::path::{Path, PathBuf};
 
-use pando_node::storage::format::StoredLogId;
-use pando_node::storage::snapshot::format::{self, Header, ReadError, Reader};
-use pando_node::{peer, raft, runner, storage};
+use pando_node_consensus::storage::format::StoredLogId;
+use pando_node_consensus::storage::snapshot::format::{self, Header, ReadError, Reader};
+use pando_node_consensus::{raft, storage};
+use pando_node_host::peer;
+use pando_node_runner as runner;
 
 use super::counting::peak_while;
 

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_host::memory::{Reserved, Share};
+use pando_node_host::threads::Pool;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
@@ -16,9 +18,7 @@ use super::items::{ItemSink, ItemStream, StreamStop};
 use super::long_reads::encoded;
 use super::permissions::stranger;
 use super::{Api, Caller, reports};
-use crate::memory::{Reserved, Share};
 use crate::read_queue::Busy;
-use crate::threads::Pool;
 
 /// A request that is arriving may stand still for this long.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(10);

@@ -1,6 +1,8 @@
 //! The forms in which a call is answered. A transport that speaks the codec passes bytes on, and any other decodes them.
 
 use bytes::Bytes;
+use pando_node_host::memory::Reserved;
+use pando_node_host::threads::Pool;
 use pando_protocol::client::frames::{FrameError, FrameReader};
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Answer, Reply};
@@ -8,8 +10,6 @@ use pando_protocol::rejection::Rejection;
 
 use super::items::{ItemStream, lost_voter};
 use super::long_reads::Turn;
-use crate::memory::Reserved;
-use crate::threads::Pool;
 
 /// Requests and answers of more bytes count as large.
 pub const LARGE: usize = 64 << 10;

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pando_node_consensus::survivor::{SurvivingState, missing_file};
+use pando_node_host::builds;
+use pando_node_host::memory::capacity::weight;
+use pando_node_host::threads::Pool;
 use pando_protocol::backup::{BackupRecord, BackupSummary};
 use pando_protocol::files::Checksum;
 use pando_protocol::message::{Freshness, Item};
@@ -16,11 +20,7 @@ use super::forward::no_leader;
 use super::items::{ItemSink, StreamStop};
 use super::read::as_of_now;
 use super::{Api, reports};
-use crate::builds;
-use crate::memory::capacity::weight;
 use crate::read_queue::Busy;
-use crate::survivor::{SurvivingState, missing_file};
-use crate::threads::Pool;
 
 /// A backup keeps an old state in memory. So a node sends only one at a time, and gives up on a client that stalls.
 const RECORD_LIMIT: Duration = Duration::from_secs(60);

@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use pando_protocol::added;
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::identity::{self, PeerName, Role};
-use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{TokenHash, TokenRow};
+use pando_protocol::{added, human};
 
 use super::Api;
 use super::answered::mismatch;
 use super::forward::no_leader;
-use crate::transport::IncomingStream;
 
 /// Who makes a call. A transport has verified it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,6 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_consensus::control::Control;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -13,8 +15,6 @@ use pando_protocol::token::Revocation;
 use tokio::time::Instant;
 
 use super::{Api, Caller};
-use crate::control::Control;
-use crate::peer::{PeerAnswer, PeerCall};
 
 /// A node without the state asks a voter for the revocations if its copy is older than this.
 const COPY_KEPT_FOR: Duration = Duration::from_secs(2);

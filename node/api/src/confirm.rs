@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::Upkeep;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use tokio::time::Instant;
 
 use super::Api;
 use super::forward::Forwarded;
-use crate::control::Control;
-use crate::freshness::Upkeep;
 
 /// What was found serves everyone who asks within this time, so that probes cost nothing however many they are.
 const REUSE: Duration = Duration::from_millis(300);

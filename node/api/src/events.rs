@@ -1,11 +1,11 @@
 //! Streams events from this node's state.
 
+use pando_node_host::memory::Share;
 use pando_protocol::message::Item;
 use pando_supervision::{Cluster, report};
 
 use super::Api;
 use super::items::{ItemSink, StreamStop};
-use crate::memory::Share;
 use crate::read_queue::Busy;
 
 /// Events that are encoded and sent together. Other tasks get their turn after them.

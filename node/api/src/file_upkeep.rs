@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_host::threads::DiskThreads;
+use pando_node_runner::files::NodeFiles;
 use pando_protocol::files::Checksum;
 use tokio::time::{Instant, sleep};
-
-use crate::control::Control;
-use crate::freshness::FreshnessTracker;
-use crate::runner::files::NodeFiles;
-use crate::threads::DiskThreads;
 
 /// A file that no spec names stays for this long, because its spec may be on the way.
 const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);

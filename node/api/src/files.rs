@@ -7,6 +7,10 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use pando_node_consensus::control::{Control, members_of};
+use pando_node_host::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
+use pando_node_host::threads::Pool;
+use pando_node_runner::files::{QUESTION_LIMIT, TRANSFER_LIMIT};
 use pando_protocol::added;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
@@ -21,10 +25,6 @@ use tokio::time::Instant;
 
 use super::forward::no_leader;
 use super::{Api, versions};
-use crate::control::{Control, members_of};
-use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
-use crate::runner::files::{QUESTION_LIMIT, TRANSFER_LIMIT};
-use crate::threads::Pool;
 
 /// Nodes with their addresses.
 type Addresses = BTreeMap<NodeName, String>;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use pando_node_consensus::control::Control;
+use pando_node_host::peer::{PeerFileAnswer, PeerFileCall};
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::message::Change;
 use pando_supervision::report::turns::{FileWish, file_wishes, has_file_wishes};
 use tokio::time::sleep;
 
 use super::Api;
-use crate::control::Control;
-use crate::peer::{PeerFileAnswer, PeerFileCall};
 
 /// The shortest time between two looks at the state, however busy the log is.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

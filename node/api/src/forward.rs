@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use pando_node_consensus::control::{Control, Leader, Urgency};
+use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::message::{Answer, Call};
 use pando_protocol::rejection::Rejection;
 use tokio::time::Instant;
 
 use super::{Api, transfer, versions};
-use crate::control::{Control, Leader, Urgency};
-use crate::peer::{PeerAnswer, PeerCall};
 
 /// A write is tried again with other leaders for this long. A try that a leader works on may take [`LONGEST_CHANGE`].
 pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(4);

@@ -1,6 +1,7 @@
 //! Lets the web page make its own reports from the state, with the permissions, freshness and queue of any long read.
 
 use futures_util::future::BoxFuture;
+use pando_node_consensus::control::Control;
 use pando_protocol::human;
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -9,7 +10,6 @@ use pando_supervision::Cluster;
 
 use super::read::as_of_now;
 use super::{Api, Caller, reports, token_troubles};
-use crate::control::Control;
 
 /// Access to the state of this voter. Whoever holds it must show a caller only what lies within its path.
 pub struct Inspection<'a> {

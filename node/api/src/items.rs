@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::Path;
 use pando_protocol::message::Item;
 use pando_protocol::rejection::Rejection;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::threads::Pool;
 
 /// The items that answer a call. Dropping it stops their source.
 pub struct ItemStream {

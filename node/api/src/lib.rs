@@ -53,14 +53,17 @@ mod upgrade;
 mod versions;
 mod write;
 
-#[cfg(test)]
-use pando_node_consensus::raft;
-use pando_node_consensus::{control, freshness, sessions, storage, survivor, troubles};
-use pando_node_host::{builds, directory, disk, memory, peer, threads, traces, transport};
-use pando_node_runner as runner;
-
 use std::collections::BTreeMap;
 
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_consensus::sessions::LeaseTaskHandle;
+use pando_node_consensus::troubles::Troubles;
+use pando_node_host::directory::Directory;
+use pando_node_host::memory::Memory;
+use pando_node_host::traces::Traces;
+use pando_node_host::transport::Peers;
+use pando_node_runner::files::NodeFiles;
 use pando_protocol::ids::NodeName;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::UnservedAddress;
@@ -78,17 +81,8 @@ pub use self::long_reads::LongReads;
 pub use self::node_socket::NodeSocket;
 pub use self::permissions::may_open;
 pub use self::trends::{SampleTimer, Trends};
-use crate::control::Control;
-use crate::directory::Directory;
-use crate::freshness::FreshnessTracker;
 use crate::local::LocalChildren;
-use crate::memory::Memory;
 use crate::read_queue::Busy;
-use crate::runner::files::NodeFiles;
-use crate::sessions::LeaseTaskHandle;
-use crate::traces::Traces;
-use crate::transport::Peers;
-use crate::troubles::Troubles;
 
 /// The service addresses on which this node cannot listen, by port.
 pub type UnservedAddresses = watch::Sender<BTreeMap<u16, UnservedAddress>>;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::live::LiveRun;
 use pando_protocol::message::{Found, Query};
@@ -18,8 +20,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Api;
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::threads::Pool;
 
 /// A dead node delays an answer by this much, until its session has ended.
 pub(super) const NODE_LIMIT: Duration = Duration::from_millis(400);

@@ -2,16 +2,15 @@
 
 use std::io;
 
+use pando_node_host::disk::{Disk, DiskSpace};
+use pando_node_host::peer::PeerItem;
+use pando_node_host::threads::{DiskThreads, DropAside};
+use pando_node_runner::children::RunBoard;
+pub use pando_node_runner::{Presence, Signalled};
+use pando_node_runner::{RunnerHandle, logs};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
-
-use crate::disk::{Disk, DiskSpace};
-use crate::peer::PeerItem;
-use crate::runner::children::RunBoard;
-pub use crate::runner::{Presence, Signalled};
-use crate::runner::{RunnerHandle, logs};
-use crate::threads::{DiskThreads, DropAside};
 
 /// Why [`LocalChildren::reload`] sends no signal.
 pub const CANNOT_RELOAD: &str =

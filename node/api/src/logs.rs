@@ -12,6 +12,10 @@ mod merge;
 mod sender;
 mod source;
 
+use pando_node_host::memory::{Reserved, Share};
+use pando_node_host::peer::PeerItem;
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::ids::Path;
 use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::{Item, Query};
@@ -23,11 +27,7 @@ use self::sender::{LogSender, send_collected};
 use self::source::LogNodes;
 use super::items::{ItemSink, StreamStop};
 use super::{Api, reports};
-use crate::memory::{Reserved, Share};
-use crate::peer::PeerItem;
 use crate::read_queue::Busy;
-use crate::threads::Pool;
-use crate::transport::IncomingStream;
 
 /// A longer tail counts as a large answer.
 const LONG_TAIL: u32 = 1_000;

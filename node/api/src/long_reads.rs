@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_node_consensus::control::{Control, Published};
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::live::RecentLiveRuns;
 use super::read::as_of_now;
 use super::{Api, reports};
-use crate::control::{Control, Published};
 use crate::read_queue::{Busy, ReadQueue};
 
 /// How long a read may wait for other reads. An agent that relays the read waits twice as long for its answer.

@@ -1,11 +1,11 @@
 //! Who takes part in Raft, changed by the leader, wherever that is.
 
+use pando_node_consensus::control::{Control, NotChanged};
 use pando_protocol::message::{MemberChange, MembersChanged, Reply};
 use pando_protocol::rejection::Rejection;
 
 use super::Api;
 use super::forward::Led;
-use crate::control::{Control, NotChanged};
 
 impl Api {
     /// Changes the members as the leader.

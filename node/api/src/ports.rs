@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::added::{SERVICE_TERMS, SERVICES};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Found;
@@ -14,7 +15,6 @@ use pando_supervision::report::services::{declared, has_binding_terms};
 
 use super::Api;
 use super::live::NODE_LIMIT;
-use crate::peer::{PeerAnswer, PeerCall};
 
 /// The ports are the point of their answer, so a slow node gets more time for them than for its status.
 const PORTS_LIMIT: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_node_consensus::control::{Control, members_of};
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::NodeRole;
@@ -12,7 +13,6 @@ use tokio::time::Instant;
 use super::forward::{Forwarded, Led, no_leader};
 use super::live::LiveScope;
 use super::{Api, reports, versions};
-use crate::control::{Control, members_of};
 
 /// A read that finds no leader in this time is answered from the local state.
 const READ_LIMIT: Duration = Duration::from_secs(2);
@@ -126,7 +126,7 @@ impl Api {
         let mut age = leadership.without_since.map_or(Duration::ZERO, |since| since.elapsed());
         let mut leader = leadership.leader.map(|leader| leader.name);
         // A leader that lost its majority takes itself for one, and whoever follows it does too.
-        let seen = self.freshness.as_ref().map(crate::freshness::FreshnessTracker::seen);
+        let seen = self.freshness.as_ref().map(pando_node_consensus::freshness::FreshnessTracker::seen);
         if let Some(seen) = seen.filter(|seen| !confirmed && seen.leader.is_none()) {
             (age, leader) = (age.max(seen.age()), None);
         }

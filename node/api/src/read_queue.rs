@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_node_host::threads::Pool;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::timeout;
-
-use crate::threads::Pool;
 
 /// So many different shared reads may wait. A further one is refused at once.
 const MOST_WAITING: usize = 1_024;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_node_host::transport::Lane;
 use pando_protocol::added;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -13,7 +14,6 @@ use super::answered::RelayedAnswer;
 use super::forward::no_leader;
 use super::items::{ItemSink, StreamStop};
 use super::{Answered, Api};
-use crate::transport::Lane;
 
 /// A voter has this long to take the call.
 const DIAL_LIMIT: Duration = Duration::from_secs(1);

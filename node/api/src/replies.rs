@@ -14,6 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
+use pando_node_consensus::control::Control;
+use pando_node_host::peer::{AwaitedReply, PeerCall};
+use pando_node_host::transport::{IncomingStream, Lane};
 use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Asked, Call, Channel, Found, Freshness, Query, Reply};
@@ -22,9 +25,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Api, LARGE};
-use crate::control::Control;
-use crate::peer::{AwaitedReply, PeerCall};
-use crate::transport::{IncomingStream, Lane};
 
 /// The messages that wait to be watched. Further senders wait for their turn.
 const WAITING: usize = 1_024;

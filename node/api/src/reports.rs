@@ -1,15 +1,16 @@
 //! The answers that come from the state alone, and what they cost.
 
+use pando_node_host::memory::Memory;
+use pando_node_host::memory::admission::members;
 use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{Revocation, TokenRole, TokenRow};
 use pando_supervision::placement::balance;
-use pando_supervision::{Cluster, mail, report, tree::specs};
+use pando_supervision::tree::specs;
+use pando_supervision::{Cluster, mail, report};
 
-use crate::memory::Memory;
-use crate::memory::admission::members;
 use crate::read_queue::Busy;
 
 /// A report on more members or dead letters than this takes over a millisecond, and waits in a queue.

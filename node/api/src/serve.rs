@@ -5,6 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use pando_node_host::memory::Reserved;
+use pando_node_host::memory::capacity::{Capacity, weight};
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Call, Item};
@@ -13,17 +18,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::answer::pool_of;
-use super::answered::EncodedAnswer;
-use super::answered::RelayedAnswer;
+use super::answered::{EncodedAnswer, RelayedAnswer};
 use super::items::StreamStop;
 use super::long_reads::encoded;
 use super::{Answered, Api, Caller, ItemStream, LARGE, REQUEST_LIMIT};
-use crate::memory::Reserved;
-use crate::memory::capacity::{Capacity, weight};
-use crate::peer::{PeerAnswer, PeerCall};
 use crate::read_queue::Busy;
-use crate::threads::Pool;
-use crate::transport::IncomingStream;
 
 /// A client has this long to take an answer, and one more second for each [`LARGE`] bytes of it.
 const DELIVERY_LIMIT: Duration = Duration::from_secs(30);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::added::RELOAD;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 use super::Api;
 use super::forward::no_leader;
 use crate::local::CANNOT_RELOAD;
-use crate::peer::{PeerAnswer, PeerCall};
 
 /// A signal has this long to reach the node that runs the child.
 const SIGNAL_LIMIT: Duration = Duration::from_secs(3);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::message::{Answer, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::task_streams::TaskCall;
 
 use super::Api;
-use crate::peer::{PeerAnswer, PeerCall};
 
 /// The other node has this long for one chunk, which is enough for a thin link. The client repeats a request that fails.
 const CHUNK_LIMIT: Duration = Duration::from_secs(30);

@@ -4,6 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_consensus::control::{ControlEnds, IsFollowed, Leader, Proposal, Published};
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::transport::IncomingStream;
+use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
+use pando_node_runner::RunnerHandle;
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Answer, Call, Change, MemberChange, Reply, Write};
 use pando_protocol::spec::{
@@ -16,11 +21,6 @@ use tokio::time::{Instant, timeout};
 use super::forward::{LONGEST_CHANGE, OPERATION_LIMIT, OPERATION_SEARCH, WRITE_LIMIT};
 use super::write::SEARCH_LIMIT;
 use super::*;
-use crate::control::{ControlEnds, IsFollowed, Leader, Proposal, Published};
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::runner::RunnerHandle;
-use crate::transport::IncomingStream;
-use crate::transport::fixture::{Cluster, LIMIT, Node};
 
 /// A limit is noticed within two pauses between tries.
 const SLACK: Duration = Duration::from_millis(20);

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pando_node_consensus::control::{Control, Leadership};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Reply};
 use pando_protocol::rejection::Rejection;
 
 use super::Api;
-use crate::control::{Control, Leadership};
 
 /// A transfer is tried in at most this many terms, because each election holds up all writes.
 const MOST_TRIES: usize = 2;

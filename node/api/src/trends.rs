@@ -13,8 +13,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::threads::Pool;
 use pando_node_host::trends::{Metric, NodeSample, SLOT_MS, TrendRecord};
 use pando_protocol::human;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
@@ -24,8 +25,6 @@ use self::machine::MachineMeter;
 use self::state::StateSampler;
 use super::Api;
 use super::read::as_of_now;
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::threads::Pool;
 
 /// A node reports only so many of its children, because the sample shares a connection with its session.
 const MOST_CHILDREN: usize = 200;

@@ -4,6 +4,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::upgrade::{self, CHECK_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -13,8 +15,6 @@ use tokio::time::Instant;
 
 use super::forward::no_leader;
 use super::{Api, mismatch};
-use crate::peer::{PeerAnswer, PeerCall};
-use pando_node_host::upgrade::{self, CHECK_LIMIT};
 
 /// The time for the way to the node and back.
 const TRAVEL: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_node_consensus::control::{Control, members_of};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Change};
 use pando_protocol::operation::Operation;
@@ -11,8 +12,6 @@ use pando_protocol::spec::{ProcessSpec, SupervisorSpec, Work};
 use pando_protocol::view::{BuildRow, ClusterRow};
 use pando_protocol::{added, codec};
 use pando_supervision::RULES;
-
-use crate::control::{Control, members_of};
 
 /// If no voter is known to be too old, the leader has this long to raise the rules. It tries five times a second.
 const RAISE_LIMIT: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_consensus::control::{Control, NotProposed, Urgency};
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Answer, Call, Change, Freshness, Reply, Write};
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 
 use super::forward::{Led, WRITE_LIMIT};
 use super::{Api, versions};
-use crate::control::{Control, NotProposed, Urgency};
 
 /// A leader has this long to be found. The client asks again, here or elsewhere, for as long as *its* user will wait.
 pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);

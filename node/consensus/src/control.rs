@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::builds::Builds;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{MemberChange, Write};
@@ -22,7 +23,6 @@ use tokio::time::Instant;
 
 pub use self::node_changes::NodeChanges;
 pub use self::published::{EVENT_BACKLOG, EventFeed, Published};
-use crate::builds::Builds;
 use crate::instruments::Instruments;
 use crate::storage::format::StoredMembership;
 pub use crate::storage::retention::OnDisk;

@@ -21,5 +21,3 @@ pub mod storage;
 pub mod survivor;
 pub mod troubles;
 pub mod types;
-
-use pando_node_host::{builds, deadline, directory, disk, memory, peer, restart, threads, transport};

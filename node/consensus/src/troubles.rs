@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_node_host::transport::detour::Detours;
 use pando_protocol::ids::NodeName;
 use pando_protocol::trouble::Trouble;
 use tokio::sync::watch;
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 
 pub use self::clocks::WallClock;
 pub use self::ports::FailingNodes;
-use crate::transport::detour::Detours;
 
 /// The report of another node counts for this long. That node repeats it twice in this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(6);

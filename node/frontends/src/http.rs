@@ -6,7 +6,7 @@
 //!                                └─► rate limit ──► /v1, /ui ──► api::answer
 //! ```
 //!
-//! The routes only translate. Permissions, forwarding and freshness belong to [`crate::api`].
+//! The routes only translate. Permissions, forwarding and freshness belong to [`pando_node_api`].
 
 mod credentials;
 mod health;
@@ -24,8 +24,8 @@ use anyhow::{Context, Result};
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
 use axum::{Extension, Router};
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
+use pando_node_api::Api;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +35,6 @@ use self::problem::{HttpProblem, ProblemKind};
 use self::rate::RequestRate;
 use self::tls::HttpsAcceptor;
 pub use self::v1::openapi;
-use crate::api::Api;
 use crate::web::{self, Dashboard};
 
 /// The HTTP port with TLS.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::api::Caller;
+use pando_node_api::Caller;
 
 /// The other end of a connection. Every request has it as an extension.
 #[derive(Debug, Clone)]

@@ -15,10 +15,3 @@ pub mod services;
 pub mod switch;
 pub mod telemetry;
 pub mod web;
-
-use pando_node_api::{self as api, local, read_queue};
-#[cfg(test)]
-use pando_node_consensus::sessions;
-use pando_node_consensus::{control, freshness, troubles};
-use pando_node_host::{deadline, disk, memory, threads, traces, transport};
-use pando_node_runner as runner;

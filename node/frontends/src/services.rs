@@ -25,6 +25,11 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_api::UnservedAddresses;
+use pando_node_consensus::troubles::{TroubleKind, Troubles};
+use pando_node_host::threads::forwarding;
+use pando_node_host::transport::Credentials;
+use pando_node_runner::children::PortBoard;
 use pando_protocol::ids::NodeName;
 use pando_protocol::service::RoutingTable;
 use rustix::process::{Resource, getrlimit};
@@ -37,11 +42,6 @@ pub use self::counts::{ResetReason, ServiceCounts, ServiceFigures};
 pub use self::dns::DnsSockets;
 pub use self::routes::derive_routes;
 use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
-use crate::api::UnservedAddresses;
-use crate::runner::children::PortBoard;
-use crate::threads::forwarding;
-use crate::transport::Credentials;
-use crate::troubles::{TroubleKind, Troubles};
 
 /// When the node stops, the connections of its clients have this long to end.
 const LAST_CONNECTIONS: Duration = Duration::from_secs(1);

@@ -16,6 +16,12 @@ use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pando_node_api::local::Presence;
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessView;
+use pando_node_host::disk::DiskSpace;
+use pando_node_host::memory::Memory;
+use pando_node_runner::children::RunFigures;
 use pando_protocol::cause::{CauseClass, ExitKind};
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::trouble::Trouble;
@@ -28,13 +34,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-
-use crate::control::Control;
-use crate::disk::DiskSpace;
-use crate::freshness::FreshnessView;
-use crate::local::Presence;
-use crate::memory::Memory;
-use crate::runner::children::RunFigures;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfPath {
@@ -356,8 +355,7 @@ pub fn tree_ready(control: &Control, tree: &str) -> Result<(), Unreadiness> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
+    use pando_node_consensus::sessions::fixture::{Plane, simulated};
     use pando_protocol::ids::ClientId;
     use pando_protocol::message::{Change, Write};
     use pando_protocol::spec::{
@@ -365,9 +363,9 @@ mod tests {
         SupervisorSpec, TreeSpec, Work,
     };
     use pando_supervision::Command;
+    use tokio::time::Instant;
 
     use super::*;
-    use crate::sessions::fixture::{Plane, simulated};
 
     fn here() -> Here {
         let lease = Duration::from_secs(2);

@@ -28,6 +28,7 @@ mod widgets;
 
 use std::sync::Arc;
 
+use pando_node_api::{Api, Caller};
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::page::{PageRequest, PageResponse};
 use pando_protocol::rejection::Rejection;
@@ -40,7 +41,6 @@ use self::pages::{PageContent, PageVisit};
 use self::remote::RemoteReports;
 use self::survey::SurveyCache;
 use self::tails::LogTails;
-use crate::api::{Api, Caller};
 
 /// The web page of one node. It does no work while no page is open.
 pub struct Dashboard {

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub use pando_node_guard::remedy;
 use pando_protocol::replace::FileReplacement;
 
 use self::delays::Delays;
 pub use self::delays::DiskOperation;
-pub use crate::guard::remedy;
 use crate::threads::DiskThreads;
 
 /// The pause between two probes. A node that writes nothing notices a frozen disk at most this late.

@@ -22,5 +22,3 @@ pub mod traces;
 pub mod transport;
 pub mod trends;
 pub mod upgrade;
-
-use pando_node_guard as guard;

@@ -77,7 +77,7 @@ static POOLS: OnceLock<Pools> = OnceLock::new();
 /// # Errors
 /// The system refuses a thread or a file descriptor.
 pub fn start() -> io::Result<Runtime> {
-    crate::guard::sys::use_one_c_heap();
+    pando_node_guard::sys::use_one_c_heap();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let work = runtime(Builder::new_multi_thread().worker_threads(cores.min(MOST_WORKERS)), "pando-work", WORK)?;
     let read = runtime(Builder::new_multi_thread().worker_threads(1), "pando-read", READ)?;

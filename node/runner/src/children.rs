@@ -37,6 +37,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::messages::VoterAddress;
+use pando_node_guard::{BootTime, GuardLock, OBITUARY_LIMIT};
+use pando_node_host::disk::Disk;
+use pando_node_host::traces::Traces;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
@@ -47,12 +52,7 @@ pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
 pub use self::proxy_header::ClientAddresses;
 pub use self::secrets::{CONNECTIONS_OF_A_RUN, KnownRun, SecretBoard};
 pub use self::traffic::ConnectionTraffic;
-use crate::disk::Disk;
 use crate::files::NodeFiles;
-use crate::guard::cgroups::Cgroups;
-use crate::guard::messages::VoterAddress;
-use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
-use crate::traces::Traces;
 use crate::{ChildEvent, ChildOrder, Processes};
 
 /// Events that wait for the session. Beyond it they wait inside, a few for each run.
@@ -70,7 +70,7 @@ pub struct ChildOptions {
     pub data: PathBuf,
     /// The disk of that folder.
     pub disk: Disk,
-    /// The mark of the data folder, see [`crate::guard::mark`].
+    /// The mark of the data folder, see [`pando_node_guard::mark`].
     pub mark: String,
     /// The held lock of the data folder. It is kept until [`ChildProcesses::shutdown`] returns, else until the process ends.
     pub lock: GuardLock,
@@ -112,7 +112,7 @@ impl ChildOptions {
             data,
             mark,
             lock,
-            program: crate::builds::own_path()?,
+            program: pando_node_host::builds::own_path()?,
             voters: Vec::new(),
             cgroups: Cgroups::default(),
             board: RunBoard::default(),

@@ -4,9 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pando_node_host::disk::remedy;
 use pando_protocol::ids::SessionId;
-
-use crate::disk::remedy;
 
 /// Why the runner ended without being told to.
 #[derive(Debug, thiserror::Error)]

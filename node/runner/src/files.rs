@@ -28,6 +28,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use pando_node_host::directory::Directory;
+use pando_node_host::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
+use pando_node_host::threads::{self, DiskThreads, DropAside};
+use pando_node_host::transport::Peers;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
@@ -36,15 +40,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
-pub use self::folder::FileFolder;
-pub use self::folder::SparingWriter;
+pub use self::folder::{FileFolder, SparingWriter};
 use self::install::ChildFolder;
 use self::shared_work::SharedWork;
 pub use self::unpacked::unpacked_folder;
-use crate::directory::Directory;
-use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
-use crate::threads::{self, DiskThreads, DropAside};
-use crate::transport::Peers;
 
 /// The files of this node. It is cheap to clone.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ pub mod loss;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::guard::{BootTime, FENCE_MARGIN};
+use pando_node_guard::{BootTime, FENCE_MARGIN};
 
 /// After the kill time, the guard has this long to report the fence. The promise that no child runs twice assumes that
 /// the guard is scheduled within 100 ms.

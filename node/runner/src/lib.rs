@@ -34,9 +34,6 @@ pub mod task_streams;
 pub mod voters;
 mod worker;
 
-use pando_node_guard as guard;
-use pando_node_host::{builds, deadline, directory, disk, peer, threads, traces, transport};
-
 pub use error::{RunnerError, Silence};
 pub use messages::{ChildEvent, ChildOrder, Processes, RunStart, SignalReply, Signalled};
 pub use session::{CONFIRMATION_LIMIT, Facts, Feeds, LEAVE_LIMIT, LeaseTimes, Presence, Runner, RunnerHandle};

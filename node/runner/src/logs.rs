@@ -20,12 +20,12 @@ pub(super) mod writer;
 use std::io;
 use std::path::{Path as FilePath, PathBuf};
 
+use pando_node_host::peer::PeerItem;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::LogLine;
 
 pub use self::reader::LogReader;
-use crate::peer::PeerItem;
 
 /// The newest file of a child's log.
 pub const LOG_FILE: &str = "output.log";

@@ -10,15 +10,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
+use pando_node_guard::messages::{FromGuard, ToGuard, VoterAddress};
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::{Hand, Readiness, Settlement};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, ProcessSpec, Signal};
 use tokio::sync::{mpsc, oneshot};
-
-use crate::guard::BootTime;
-use crate::guard::messages::{FromGuard, ToGuard, VoterAddress};
 
 /// Starts and stops processes. A node uses [`crate::children::ChildProcesses`]; the tests of sessions bring their own.
 pub trait Processes: Send + 'static {

@@ -6,12 +6,11 @@
 use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
 
+use pando_node_guard::container;
+use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::sync::watch;
-
-use crate::guard::container;
-use crate::threads::DiskThreads;
 
 /// The folder below `work/` for the folders of single runs. No tree can have this name.
 const OF_RUNS: &str = ".runs";

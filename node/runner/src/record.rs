@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use pando_node_host::disk::Disk;
 use pando_protocol::ids::SessionId;
 use tokio::task::JoinHandle;
 
 use self::scope::ProcessScope;
-use crate::disk::Disk;
 
 /// The file in the data folder.
 const FILE: &str = "sessions";
@@ -139,8 +139,9 @@ impl SessionRecord {
 mod tests {
     use std::time::Duration;
 
+    use pando_node_guard::{GuardLock, LOCK_FILE};
+
     use super::*;
-    use crate::guard::{GuardLock, LOCK_FILE};
     use crate::record::scope::tests::place;
 
     /// The record as a node process that takes the folder finds it.

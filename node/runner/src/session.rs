@@ -33,6 +33,8 @@ mod surviving;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
+use pando_node_guard::messages::ToGuard;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{Desired, NodeRole, RunnerWord};
 use pando_protocol::spec::Label;
@@ -51,8 +53,6 @@ use self::outbox::Outbox;
 use self::runs::SessionRuns;
 use self::surviving::{Adoption, SurvivingRuns};
 use crate::error::{RunnerError, Silence};
-use crate::guard::BootTime;
-use crate::guard::messages::ToGuard;
 use crate::lease::Lease;
 use crate::lease::loss::LeaseLosses;
 use crate::messages::{ChildEvent, ChildOrder, Processes};

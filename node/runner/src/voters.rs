@@ -27,6 +27,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use pando_node_host::deadline::until_stopped;
+use pando_node_host::directory::Directory;
+use pando_node_host::threads::Pool;
+use pando_node_host::transport::Peers;
+use pando_node_host::transport::detour::Detours;
 use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -40,11 +45,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::assignments::{Assignments, share_specs};
 use self::routes::Route;
-use crate::deadline::until_stopped;
-use crate::directory::Directory;
-use crate::threads::Pool;
-use crate::transport::Peers;
-use crate::transport::detour::Detours;
 
 /// Observations that may wait for one voter.
 const MESSAGES_WAITING: usize = 4_096;

@@ -15,6 +15,8 @@ mod window;
 use std::io;
 use std::time::Duration;
 
+use pando_node_host::deadline::until;
+use pando_node_host::traces::Handling;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::worker::{Lines, MAX_LINE};
@@ -26,9 +28,7 @@ use tracing::Instrument;
 
 use self::socket::WorkerSocket;
 use self::state::{Outputs, WorkerLimits, WorkerState};
-use crate::deadline::until;
 use crate::messages::{Reporter, RunReport};
-use crate::traces::Handling;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 32 << 10;

@@ -27,7 +27,7 @@ pub fn parse<T: Parser>(words: &[OsString], warn: impl Fn(String)) -> T {
 
 #[expect(clippy::disallowed_methods, reason = "before a node starts")]
 fn exit(error: &clap::Error) -> ! {
-    let priority = crate::guard::journal::priority(tracing::Level::ERROR);
+    let priority = pando_node_guard::journal::priority(tracing::Level::ERROR);
     if priority.is_empty() || !error.use_stderr() {
         error.exit();
     }

@@ -4,11 +4,10 @@ use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use pando_node_frontends::switch::switch;
 use pando_protocol::ids::{BadName, NodeName};
 use pando_protocol::input;
 use pando_protocol::spec::Label;
-
-use crate::switch::switch;
 
 /// The items of one value, which commas separate. The alias keeps clap from treating them as separate values.
 pub type CommaList<T> = Vec<T>;

@@ -1,13 +1,13 @@
 //! Starts the checks that find the troubles of a node.
 
 use futures_util::future::BoxFuture;
+use pando_node_consensus::control::Control;
+use pando_node_consensus::troubles::{clocks, local, ports, reporting};
+use pando_node_host::deadline::until_stopped;
+use pando_node_runner::RunnerHandle;
 use pando_protocol::ids::NodeName;
 
-use crate::control::Control;
-use crate::deadline::until_stopped;
 use crate::resources::Resources;
-use crate::runner::RunnerHandle;
-use crate::troubles::{clocks, local, ports, reporting};
 
 /// Runs the checks of a node, and reports what they find, until the node stops. An agent has no `control`.
 pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHandle) -> BoxFuture<'static, ()> {

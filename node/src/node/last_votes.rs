@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_runner::{CONFIRMATION_LIMIT, LEAVE_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 use tokio::time::Instant;
-
-use crate::control::Control;
-use crate::freshness::FreshnessTracker;
-use crate::runner::{CONFIRMATION_LIMIT, LEAVE_LIMIT};
 
 /// Others that were told in the same moment have this long to say so.
 const SAY_SO_LIMIT: Duration = Duration::from_secs(1);

@@ -3,16 +3,16 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use pando_node_guard::messages::{Configuration, VoterAddress};
+use pando_node_guard::{LONGEST_OBITUARY, OBITUARY_LIMIT};
+use pando_node_host::directory::Directory;
+use pando_node_host::transport::Affiliation;
+use pando_node_runner::children::ChildProcesses;
+use pando_node_runner::{ChildOrder, Processes, RunnerError};
 use pando_protocol::ids::{ClusterId, NodeName};
 
 use crate::config::{Config, Times};
-use crate::directory::Directory;
-use crate::guard::messages::{Configuration, VoterAddress};
-use crate::guard::{LONGEST_OBITUARY, OBITUARY_LIMIT};
 use crate::host::Host;
-use crate::runner::children::ChildProcesses;
-use crate::runner::{ChildOrder, Processes, RunnerError};
-use crate::transport::Affiliation;
 
 /// Tells the guard of each change of the voters and of the cluster id.
 pub(super) async fn tell_guard(

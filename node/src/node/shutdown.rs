@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pando_node_consensus::control::{Control, members_of};
+use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_host::threads::Pool;
+use pando_node_host::upgrade::AfterShutdown;
+use pando_node_runner::Feeds;
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::last_votes;
 use super::obituary::report_loss;
 use super::stop_requests::StopRequests;
-use super::{NodeRunner, RunnerParts, StartedNode};
-use crate::control::{Control, members_of};
-use crate::freshness::FreshnessTracker;
-use crate::runner::Feeds;
+use super::{NodeRunner, RunnerParts, StartedNode, last_votes};
 use crate::systemd;
-use crate::threads::Pool;
-use crate::upgrade::AfterShutdown;
 use crate::voter::ControlPlane;
 
 /// Leadership has this long to move away from a node that was told to go.

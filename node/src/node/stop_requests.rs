@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
+use pando_node_host::upgrade::Upgrade;
 use tokio::io::{AsyncReadExt, Stdin};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::upgrade::Upgrade;
 
 /// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
 const SAME_REQUEST: Duration = Duration::from_millis(250);

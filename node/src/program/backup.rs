@@ -8,16 +8,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use pando_node_api::encode_backup;
+use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
+use pando_node_consensus::storage::log::{LogOptions, LogStore};
+use pando_node_consensus::storage::snapshot::SnapshotStore;
+use pando_node_consensus::survivor::{SurvivingState, missing_file};
 use pando_protocol::backup::BackupRecord;
 use pando_protocol::backup::writer::BackupWriter;
 use pando_protocol::files::Checksum;
 use pando_supervision::Cluster;
-
-use crate::api::encode_backup;
-use crate::storage::identity::{DataFolderError, StoppedFolder};
-use crate::storage::log::{LogOptions, LogStore};
-use crate::storage::snapshot::SnapshotStore;
-use crate::survivor::{SurvivingState, missing_file};
 
 /// Saves a backup from the data folder of a stopped voter. It needs no cluster, and does not change the folder.
 #[derive(Debug, Parser)]

@@ -12,31 +12,30 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_node::api::SampleTimer;
 use pando_node::config::{NetworkProfile, Times};
-use pando_node::directory::Directory;
-use pando_node::guard::messages::FromGuard;
-use pando_node::guard::{BootTime, GuardLock};
-use pando_node::peer::{PeerAnswer, PeerCall};
-use pando_node::runner::record::SessionRecord;
-use pando_node::runner::record::scope::ProcessScope;
-use pando_node::runner::voters::connect;
-use pando_node::runner::{ChildEvent, ChildOrder, Facts, Feeds, LeaseTimes, Processes, RunStart, Runner};
-use pando_node::transport::server::{self, Streams};
-use pando_node::transport::{Credentials, IncomingStream, Peers};
-use pando_node::trends::{Metric, NodeSample};
+use pando_node_api::SampleTimer;
+use pando_node_guard::messages::FromGuard;
+use pando_node_guard::{BootTime, GuardLock};
+use pando_node_host::directory::Directory;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::transport::server::{self, Streams};
+use pando_node_host::transport::{Credentials, IncomingStream, Peers};
+use pando_node_host::trends::{Metric, NodeSample};
+use pando_node_runner::record::SessionRecord;
+use pando_node_runner::record::scope::ProcessScope;
+use pando_node_runner::voters::connect;
+use pando_node_runner::{ChildEvent, ChildOrder, Facts, Feeds, LeaseTimes, Processes, RunStart, Runner};
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::{NodeRole, Observation};
+use pando_tests::cluster::{Cluster, SOON, name};
+use pando_tests::wait::wait_until;
 use rand::Rng as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-use pando_tests::cluster::{Cluster, SOON, name};
-use pando_tests::wait::wait_until;
 
 /// The line of a spec that places a child on these agents.
 pub const PLACE: &str = "place = { require = [\"starts=nothing\"] }";
@@ -161,7 +160,7 @@ impl Agent {
         tokio::spawn(server::serve(endpoint.clone(), credentials.clone(), tuning.clone(), EmptyAnswers, stop.clone()));
         let (peers, directory) = (Peers::new(endpoint, credentials, &tuning), Directory::new(voters));
         tokio::spawn(send_samples(peers.clone(), directory.clone(), tally.clone()));
-        let build = pando_node::builds::own(pando_supervision::RULES);
+        let build = pando_node_host::builds::own(pando_supervision::RULES);
         let (voters, heard, _links) =
             connect(None, &build, &peers, &directory, &Default::default(), tuning.dial, &stop);
         let (events, children) = mpsc::channel(4 * SLOTS as usize);

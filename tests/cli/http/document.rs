@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::LazyLock;
 
-use pando_node::http::openapi;
+use pando_node_frontends::http::openapi;
 use pando_tests::cluster::repository;
 use serde_json::Value;
 

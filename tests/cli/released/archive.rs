@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use openraft::{EntryPayload, RaftLogReader};
-use pando_node::raft::types::Types;
-use pando_node::storage::log::{LogOptions, LogStore};
-use pando_node::storage::snapshot::SnapshotStore;
+use pando_node_consensus::raft::types::Types;
+use pando_node_consensus::storage::log::{LogOptions, LogStore};
+use pando_node_consensus::storage::snapshot::SnapshotStore;
 use pando_supervision::{Cluster, apply};
 use serde_json::Value;
 use tempfile::TempDir;

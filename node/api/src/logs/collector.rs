@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::NodeName;
 use pando_protocol::logs::{LogProgress, LogRequest};
 use pando_protocol::message::Item;
@@ -12,7 +13,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::merge::Merge;
 use super::source::{LogNodes, LogSource};
-use crate::threads::Pool;
 
 /// If lines are followed, the first ones wait this long for those of slower nodes.
 const GATHER: Duration = Duration::from_millis(300);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use pando_node_host::peer::PeerItem;
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::logs::{CONTINUES_MARK, LogRequest};
 use pando_protocol::message::{Item, LogLine};
@@ -10,8 +12,6 @@ use pando_protocol::rejection::Rejection;
 use super::collector::LogCollector;
 use crate::items::{ItemSink, StreamStop};
 use crate::local::LocalChildren;
-use crate::peer::PeerItem;
-use crate::transport::IncomingStream;
 
 /// Sends the lines of all nodes to a client, and then an error if some are missing.
 pub(super) async fn send_collected(

@@ -5,6 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use pando_node_consensus::control::Control;
+use pando_node_host::peer::{PeerCall, PeerItem};
+use pando_node_host::transport::{Lane, Peers};
 use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::NodeName;
 use pando_protocol::logs::{LogProgress, LogRequest};
@@ -12,10 +15,7 @@ use pando_protocol::message::{Channel, Item};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::control::Control;
 use crate::local::LocalChildren;
-use crate::peer::{PeerCall, PeerItem};
-use crate::transport::{Lane, Peers};
 
 /// A node has this long to take the question.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);

@@ -1,10 +1,11 @@
 //! The limits on long reads and large answers.
 
 use std::future::pending;
+
+use pando_node_consensus::raft::types::{LeaderId, LogId};
 use tokio::time::Instant;
 
 use super::*;
-use crate::raft::types::{LeaderId, LogId};
 
 #[tokio::test(start_paused = true)]
 async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refused() {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::peer::AwaitedReply;
+use pando_node_host::threads::Pool;
 use pando_protocol::child::{AskOptions, ErrorKind, Response, SendError};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Asked, Call, Found, Freshness, Query, Reply};
@@ -11,8 +13,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::outbox::{Outbox, Queued};
 use crate::mismatch;
-use crate::peer::AwaitedReply;
-use crate::threads::Pool;
 
 /// The write and each read have at least this long, however short the timeout is.
 const SHORTEST_CALL: Duration = Duration::from_secs(1);

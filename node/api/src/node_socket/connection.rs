@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use pando_node_host::threads::stand_aside;
+use pando_node_runner::children::{CONNECTIONS_OF_A_RUN, KnownRun};
 use pando_protocol::child::{ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SendError, parse_hello};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::UnixStream;
@@ -18,8 +20,6 @@ use super::SocketState;
 use super::asking::ask;
 use super::outbox::Outbox;
 use crate::LARGE;
-use crate::runner::children::{CONNECTIONS_OF_A_RUN, KnownRun};
-use crate::threads::stand_aside;
 
 /// The messages of one connection whose responses are not written yet. Beyond this, the node reads no further lines.
 const OPEN_MESSAGES: usize = 16_384;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
+use pando_node_runner::children::KnownRun;
 use pando_protocol::child::{Accepted, SendError};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::keyed::Sending;
@@ -20,7 +21,6 @@ use tokio::task::JoinSet;
 
 use super::SocketState;
 use crate::changes::CHILD_RETRY_LIMIT;
-use crate::runner::children::KnownRun;
 use crate::{LARGE, mismatch};
 
 /// The most weight in a write of several requests. It keeps the write within the bytes and the count of a batch.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
+use pando_node_host::transport::Peers;
 use pando_protocol::ids::NodeName;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -27,7 +28,6 @@ use super::neighbours::introduce;
 use super::service::Evidence;
 use super::types::{RaftId, Types, Voter};
 use super::wire::Introduction;
-use crate::transport::Peers;
 
 /// The name and `host:port` of each configured voter. All of them must have the same list.
 pub type Configured = BTreeMap<NodeName, String>;
@@ -165,7 +165,7 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Res
             }
             Decision::Initialise(members) => initialise(raft, members).await?,
             Decision::Refuse => {
-                crate::restart::forbid_restart();
+                pando_node_host::restart::forbid_restart();
                 return Err(BootstrapError::VoterCount(configured.len()));
             }
             Decision::Wait(why) => {
@@ -223,11 +223,11 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
+    use pando_node_host::transport::fixture::{Cluster, LIMIT};
     use tokio::time::timeout;
 
     use super::super::fixture::TestVoter;
     use super::*;
-    use crate::transport::fixture::{Cluster, LIMIT};
 
     fn configured(names: &[&str]) -> Configured {
         names.iter().map(|name| (name.parse().unwrap(), format!("{name}:7070"))).collect()

@@ -13,13 +13,13 @@ use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
+use pando_node_host::transport::{Credentials, liveness};
 use pando_protocol::ids::NodeName;
 use tracing::{info, warn};
 
 use super::Raft;
 use super::types::{RaftId, Types, Vote};
 use super::votes::Election;
-use crate::transport::{Credentials, liveness};
 
 /// Watches the current leader until Raft ends. `election` is the longest election timeout, and spaces the
 /// candidates further apart on a slow network.

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
+use pando_node_host::directory::Directory;
+use pando_node_host::transport::Peers;
+use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use tempfile::TempDir;
@@ -18,11 +21,8 @@ use super::service::Service;
 use super::state_machine::{RULES, StateMachine};
 use super::types::{RaftId, Voter};
 use crate::control::Published;
-use crate::directory::Directory;
 use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::snapshot::SnapshotStore;
-use crate::transport::Peers;
-use crate::transport::fixture::{Cluster, LIMIT, Node};
 
 const TIMES: RaftTimes = RaftTimes {
     heartbeat: Duration::from_millis(100),

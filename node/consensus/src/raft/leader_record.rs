@@ -1,11 +1,11 @@
 //! Records the leader and the members in the replicated state whenever they change, so that events can report it.
 
 use openraft::async_runtime::watch::WatchReceiver;
+use pando_node_host::directory::Directory;
 use pando_supervision::{Command, ReportedLeadership};
 
 use super::Raft;
 use crate::control::{Control, members_of};
-use crate::directory::Directory;
 
 /// Runs until Raft ends. Only the leader proposes a record.
 pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {

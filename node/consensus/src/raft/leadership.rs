@@ -5,6 +5,8 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use pando_node_host::deadline::until;
+use pando_node_host::directory::KnownMembers;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -13,8 +15,6 @@ use super::Raft;
 use super::fatal::reason;
 use super::types::{CommittedLeaderId, Types, moment};
 use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Urgency};
-use crate::deadline::until;
-use crate::directory::KnownMembers;
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";

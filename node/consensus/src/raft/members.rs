@@ -25,6 +25,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
+use pando_node_host::transport::Peers;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::MemberChange;
 use pando_protocol::view::MemberRow;
@@ -33,15 +34,13 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::judging::{MembershipView, Step, VoterReplacement, judge, replacement};
-use super::Raft;
 use super::bootstrap::Configured;
 use super::neighbours::{introduce, meet, probe, question};
-use super::questions;
 use super::types::{LogId, RaftId, Types, Voter};
 use super::wire::{Introduction, Request};
+use super::{Raft, questions};
 use crate::control::{ChangeRequest, NotChanged, Published, members_of};
 use crate::storage::format::StoredMembership;
-use crate::transport::Peers;
 
 /// The task that changes the members. It runs on every voter, but acts only on the leader.
 pub struct MembershipTask {

@@ -4,11 +4,11 @@
 use std::io;
 use std::time::Duration;
 
+use pando_node_host::transport::peers::{Lane, Peers};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 
 use super::wire::{Answer, Envelope, Introduction, Request};
-use crate::transport::peers::{Lane, Peers};
 
 /// The time limit for one request.
 const LIMIT: Duration = Duration::from_secs(1);

@@ -29,6 +29,8 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{AnyError, EntryPayload, OptionalSend};
+use pando_node_host::threads::DiskThreads;
+use pando_node_host::transport::peers::{Lane, Peers};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
@@ -42,8 +44,6 @@ use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::instruments::Progress;
 use crate::storage::snapshot::Snapshot;
-use crate::threads::DiskThreads;
-use crate::transport::peers::{Lane, Peers};
 
 /// The deadlines of Raft's network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

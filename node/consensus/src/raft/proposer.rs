@@ -13,6 +13,8 @@
 use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
+use pando_node_host::memory::admission::{Admission, is_memory_short};
+use pando_node_host::memory::capacity::Capacities;
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
@@ -25,8 +27,6 @@ use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
-use crate::memory::admission::{Admission, is_memory_short};
-use crate::memory::capacity::Capacities;
 use crate::schedules::{self, JobHold};
 use crate::troubles::WallClock;
 

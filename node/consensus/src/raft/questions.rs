@@ -166,9 +166,10 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {
+    use pando_node_host::transport::fixture::{Cluster, LIMIT};
+
     use super::*;
     use crate::raft::fixture::TestVoter;
-    use crate::transport::fixture::{Cluster, LIMIT};
 
     /// Transfers the leadership of n1, whose successor n2 has just died. Only n3 can win the election that follows.
     async fn transfer_to_dead_voter(to: Option<&str>) -> Result<NodeName, String> {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use pando_node_host::transport::Peers;
 use pando_supervision::Command;
 
 use super::Raft;
@@ -21,7 +22,6 @@ use super::neighbours::introduce;
 use super::types::{RaftId, Voter};
 use super::wire::Introduction;
 use crate::control::Control;
-use crate::transport::Peers;
 
 /// The pause between two rounds of requests while a voter has older rules or is silent. An upgrade takes minutes.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -118,9 +118,10 @@ fn least(
 
 #[cfg(test)]
 mod tests {
+    use pando_node_host::transport::fixture::Cluster;
+
     use super::super::fixture::TestVoter;
     use super::*;
-    use crate::transport::fixture::Cluster;
 
     #[test]
     fn the_least_of_what_every_voter_knows_counts_and_one_that_is_not_itself_holds_it_back() {

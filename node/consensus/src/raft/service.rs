@@ -18,6 +18,9 @@ use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest};
 use openraft::{RaftState, Snapshot};
+use pando_node_host::directory::Directory;
+use pando_node_host::threads::{DiskThreads, Pool};
+use pando_node_host::transport::server::IncomingStream;
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::client::identity::PeerName;
 use pando_protocol::client::quic::Purpose;
@@ -32,11 +35,8 @@ use super::wire::{
     self, Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Envelope, Introduction, Request, SnapshotHeader,
     SnapshotProgress,
 };
-use crate::directory::Directory;
 use crate::storage::log::LogStore;
 use crate::storage::snapshot::SnapshotStore;
-use crate::threads::{DiskThreads, Pool};
-use crate::transport::server::IncomingStream;
 
 /// Serves the streams of other voters. Cheap to clone.
 #[derive(Clone)]
@@ -397,9 +397,10 @@ const APPEND: usize = 64 << 20;
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use pando_protocol::client::identity::Role;
+
     use super::super::types::Voter;
     use super::*;
-    use pando_protocol::client::identity::Role;
 
     fn peer(name: &str, role: Role) -> PeerName {
         PeerName { name: name.parse().unwrap(), role, cluster: "grove".to_owned() }

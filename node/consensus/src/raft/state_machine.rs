@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use pando_node_host::threads::{self, DiskThreads, Pool, stand_aside};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::timestamp;
@@ -33,7 +34,6 @@ use crate::storage::StorageError;
 use crate::storage::format::{SnapshotMeta, StoredMembership};
 use crate::storage::log::not_understood;
 use crate::storage::snapshot::{Header, Snapshot, SnapshotStore};
-use crate::threads::{self, DiskThreads, Pool, stand_aside};
 
 /// The most entries, and bytes, that go to the rules' thread together. A replay would be slow if each went alone.
 const ENTRIES_AT_ONCE: usize = 256;

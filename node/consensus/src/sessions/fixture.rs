@@ -191,5 +191,5 @@ pub fn request(nonce: u64) -> SessionRequest {
 
 /// Runs a test on virtual time.
 pub fn simulated(test: impl Future<Output = ()>) {
-    crate::threads::on_paused_time(test);
+    pando_node_host::threads::on_paused_time(test);
 }

@@ -6,11 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::deadline::until;
 use pando_protocol::service::RoutingTable;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::deadline::until;
 
 /// The time that the leader allows for sending one worker or node of the table to one node. That is about 20 MB/s.
 const PER_ITEM: Duration = Duration::from_micros(1);

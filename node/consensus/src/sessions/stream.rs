@@ -15,6 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
@@ -36,7 +37,6 @@ use super::route_feed::RouteFeed;
 use super::sent::SentAssignments;
 use super::{beats, deliveries};
 use crate::control::{Control, NotProposed, Urgency, members_of};
-use crate::transport::IncomingStream;
 
 /// The most observations of one runner that may be on their way into the log.
 const UNDER_WAY: usize = 1_024;
@@ -57,7 +57,7 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
     let IncomingStream { reader, writer, channel, purpose, .. } = stream;
     writer.rank(channel);
     if writer.is_for_version_1() {
-        control.builds.note(&node, crate::builds::of_protocol_1(purpose.is_some()));
+        control.builds.note(&node, pando_node_host::builds::of_protocol_1(purpose.is_some()));
     }
     let (hear, messages) = mpsc::channel(MESSAGES_WAITING);
     let (say, said) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::disk::remedy;
+use pando_node_host::disk::remedy;
 
 /// What to do about a data folder that cannot be used. Which copy of it is the newest nobody can tell, and an older one would
 /// have forgotten what it promised.

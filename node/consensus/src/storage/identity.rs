@@ -21,12 +21,12 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use pando_node_host::disk::remedy;
 use pando_protocol::ids::NodeName;
 use pando_protocol::replace::FileReplacement;
 
 use super::error::START_EMPTY;
 use super::folder;
-use crate::disk::remedy;
 use crate::types::RaftId;
 
 const IDENTITY: &str = "node.id";

@@ -41,6 +41,8 @@ use std::time::Duration;
 use futures_util::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use pando_node_host::disk::Disk;
+use pando_node_host::threads::DropAside;
 use pando_protocol::codec::CodecError;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
@@ -52,9 +54,7 @@ pub use super::damage::Cut;
 use super::error::StorageError;
 use super::format::{StoredLogId, StoredVote, encode_payload};
 use super::wal::RecordedPayload;
-use crate::disk::Disk;
 use crate::instruments::{Durations, Instruments};
-use crate::threads::DropAside;
 use crate::types::{Entry, LogId, Types, Vote};
 
 /// Most bytes of entries that one read for replication returns, unless the first entry alone is larger.

@@ -20,5 +20,5 @@ pub mod retention;
 pub mod snapshot;
 mod wal;
 
-use crate::disk::folder;
 pub use error::StorageError;
+use pando_node_host::disk::folder;

@@ -18,6 +18,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use pando_node_host::threads::DropAside;
 use pando_supervision::Cluster;
 use pando_supervision::parts::from_parts;
 
@@ -25,7 +26,6 @@ pub use self::format::Header;
 use self::format::{Damage, ReadError, Reader};
 pub use self::store::{SnapshotReceiver, SnapshotStore};
 use super::error::StorageError;
-use crate::threads::DropAside;
 
 /// Most bytes of one piece of [`Snapshot::chunks`].
 pub const CHUNK_BYTES: usize = 1 << 20;

@@ -8,15 +8,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_host::directory::Directory;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::transport::Peers;
 use pando_protocol::human;
 use pando_protocol::ids::NodeName;
 use tokio::time::Instant;
 
 use super::{TroubleKind, Troubles};
 use crate::control::Control;
-use crate::directory::Directory;
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::transport::Peers;
 
 /// Clocks agree if they differ by at most so many milliseconds. NTP keeps them far closer.
 const TOLERANCE: u64 = 2_000;

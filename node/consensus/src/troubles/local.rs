@@ -2,12 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use pando_node_host::disk::Disk;
+use pando_node_host::transport::Credentials;
 use pando_protocol::ids::NodeName;
 use pando_protocol::{human, sentences};
 
 use super::{TroubleKind, Troubles};
-use crate::disk::Disk;
-use crate::transport::Credentials;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While a voter restarts, the way through another voter may work a moment before the direct one.

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_host::transport::{Lane, Peers};
 use pando_protocol::ids::NodeName;
 use tokio::time::{Instant, timeout};
 
 use super::{TroubleKind, Troubles};
 use crate::control::Control;
-use crate::transport::{Lane, Peers};
 
 /// The pause between two tries of a failing node.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ pub async fn check(
 }
 
 async fn try_port(failing: &FailingNodes, peers: &Peers, name: &NodeName, address: &str, dial: Duration) {
-    if let Ok(Ok(_)) = timeout(dial, crate::transport::node_port::connect(address)).await {
+    if let Ok(Ok(_)) = timeout(dial, pando_node_host::transport::node_port::connect(address)).await {
         failing.nodes().retain(|other, node| other != name || node.since.elapsed() < SHORTEST_PAUSE);
         failing.nodes().entry(name.clone()).and_modify(|node| node.blocked = 0);
         return;

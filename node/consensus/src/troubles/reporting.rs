@@ -3,15 +3,14 @@
 use std::io;
 
 use futures_util::future::join_all;
+use pando_node_host::directory::Directory;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::transport::{Lane, Peers, detour};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use tokio::time::timeout;
 
 use super::{REPORT_LIFETIME, Troubles};
-use crate::directory::Directory;
-use crate::peer::{PeerAnswer, PeerCall};
-use crate::transport::detour;
-use crate::transport::{Lane, Peers};
 
 /// Reports at each change, and regularly while there is a trouble. It never returns.
 pub async fn report(own: NodeName, troubles: Troubles, peers: Peers, directory: Directory) {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::http::header::{AUTHORIZATION, ORIGIN};
 use axum::http::request::Parts;
+use pando_node_api::{Api, Caller};
 use pando_protocol::message::{Call, Freshness, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::TokenRefusal;
 
 use super::problem::{HttpProblem, ProblemKind};
 use super::rate::RequestRate;
-use crate::api::{Api, Caller};
 use crate::http_peer::HttpPeer;
 
 /// Checks the credentials of health checks and scrapes on one port.

@@ -16,21 +16,21 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use pando_node_api::local::LocalChildren;
+use pando_node_api::read_queue::{Busy, ReadQueue};
+use pando_node_api::reports;
+use pando_node_consensus::control::Control;
+use pando_node_consensus::freshness::{FreshnessTracker, FreshnessView};
+use pando_node_consensus::troubles::{TroubleKind, Troubles};
+use pando_node_host::memory::Memory;
+use pando_node_host::transport::Credentials;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
 use pando_protocol::safe_text::one_line;
 use pando_protocol::trouble::Trouble;
 
 use super::credentials::ViewerCheck;
-use crate::api::reports;
-use crate::control::Control;
-use crate::freshness::{FreshnessTracker, FreshnessView};
-use crate::local::LocalChildren;
-use crate::memory::Memory;
-use crate::read_queue::{Busy, ReadQueue};
 use crate::telemetry::{self, Unreadiness};
-use crate::transport::Credentials;
-use crate::troubles::{TroubleKind, Troubles};
 
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
 pub const PATIENCE: Duration = Duration::from_secs(5);

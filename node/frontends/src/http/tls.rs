@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use pando_node_api::Caller;
+use pando_node_host::threads::DiskThreads;
 use pando_protocol::client::identity::{CA_FILE, PeerName, Role, made_at};
 use pando_protocol::client::tls::provider;
 use pando_protocol::input::without_bom;
@@ -20,8 +22,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::HttpsConfig;
-use crate::api::Caller;
-use crate::threads::DiskThreads;
 
 /// A new connection causes the files to be read again, but at most this often.
 const REREAD_AFTER: Duration = Duration::from_secs(2);

@@ -37,13 +37,13 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use futures_util::FutureExt;
+use pando_node_api::Api;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub use self::document::openapi;
 use self::request::{RouteState, without_unread_body};
 use super::problem::{HttpProblem, ProblemKind};
-use crate::api::Api;
 
 type ApiResult<T = Response> = Result<T, HttpProblem>;
 type ApiRoutes = OpenApiRouter<Arc<RouteState>>;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
+use pando_node_api::Api;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -20,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use self::message::{DnsQuery, QUERY_BYTES};
 use self::zone::ClusterZone;
 use super::sys::{self, ReturnPath};
-use crate::api::Api;
 
 /// The queries over UDP, and the TCP connections, that are served at once. Further ones wait in the kernel.
 const AT_ONCE: u16 = 64;

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pando_node_host::transport::liveness::notice_lost_machines;
+use pando_node_runner::children::{ChildConnection, ClientAddresses};
 use pando_protocol::ids::Incarnation;
 use pando_protocol::service::{RouteNode, RoutingTable, ServiceRoute};
 use tokio::net::TcpStream;
@@ -16,8 +18,6 @@ use super::counts::{ClientCounters, Counted, ResetReason};
 use super::listener::ServiceListener;
 use super::tunnel::{self, Tunnel};
 use super::{Forwarder, pump};
-use crate::runner::children::{ChildConnection, ClientAddresses};
-use crate::transport::liveness::notice_lost_machines;
 
 /// A child without a readiness check counts as ready before it listens, so a refused connection is soon tried again.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);

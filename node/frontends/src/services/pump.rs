@@ -8,13 +8,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use pando_node_runner::children::{ChildConnection, ConnectionTraffic};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::buffer::LentBuffer;
 use super::tunnel::Tunnel;
-use crate::runner::children::{ChildConnection, ConnectionTraffic};
 
 const LENGTH_BYTES: usize = 2;
 /// The time that the other direction has left. Without a limit, it could wait for a peer that is itself blocked in a write.

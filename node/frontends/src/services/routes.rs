@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_consensus::control::Control;
 use pando_supervision::report::services::routing_table;
 use tokio::time::sleep;
-
-use crate::control::Control;
 
 /// The pause for each worker or node that is sent to one node. Finding it in the state counts ten times.
 const NANOS_PER_ITEM: u64 = 200;

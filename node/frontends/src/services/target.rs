@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_node_host::threads::forwarding;
 use pando_protocol::ids::Incarnation;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -15,7 +16,6 @@ use tokio::time::{Instant, timeout};
 use super::entry::WARN_EVERY;
 use super::tunnel::{self, SPARE_FOR};
 use super::{Forwarder, pump};
-use crate::threads::forwarding;
 
 /// The time for a handshake.
 const SETUP_LIMIT: Duration = Duration::from_secs(5);

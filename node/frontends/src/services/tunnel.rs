@@ -12,6 +12,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_node_host::transport::liveness::{self, TUNNEL_MARK, notice_lost_machines, verified};
+use pando_node_host::transport::{handshake_id, tcp};
+use pando_node_runner::children::ClientAddresses;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::ids::{ClusterId, Incarnation, NodeName};
 use pando_protocol::service::RouteNode;
@@ -24,9 +27,6 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::buffer::BufferedSocket;
 use super::pump::read_chunk;
-use crate::runner::children::ClientAddresses;
-use crate::transport::liveness::{self, TUNNEL_MARK, notice_lost_machines, verified};
-use crate::transport::{handshake_id, tcp};
 
 /// An unused tunnel is closed after one to two times this long.
 pub const SPARE_FOR: Duration = Duration::from_secs(5);

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use pando_node_consensus::control::{Control, members_of};
 use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-use crate::control::{Control, members_of};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfRole {

@@ -1,12 +1,12 @@
 //! Metrics that show a node under strain: lost leases, and memory.
 
+use pando_node_runner::lease::loss::LeaseLoss;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::Here;
-use crate::runner::lease::loss::LeaseLoss;
 
 pub(super) fn of_strain(registry: &mut Registry, here: &Here) {
     let losses = Family::<[(&str, &str); 1], Counter>::default();

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_node_consensus::control::Control;
+use pando_node_host::deadline::until;
+use pando_node_host::traces::applies::Applies;
+use pando_node_host::traces::letters::TracedDeadLetters;
+use pando_node_host::traces::{Span, Traces};
 use pando_supervision::EventKind;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
-
-use crate::control::Control;
-use crate::deadline::until;
-use crate::traces::applies::Applies;
-use crate::traces::letters::TracedDeadLetters;
-use crate::traces::{Span, Traces};
 
 /// Follows what happens in the cluster of this name.
 pub async fn follow(control: Control, traces: Traces, cluster: String) {
@@ -70,13 +69,13 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
 
 #[cfg(test)]
 mod tests {
+    use pando_node_consensus::sessions::fixture::{Plane, simulated};
+    use pando_node_host::traces::fixture::{Kept, names, tree};
     use pando_protocol::ids::ClientId;
     use pando_protocol::message::Write;
     use pando_supervision::Command;
 
     use super::*;
-    use crate::sessions::fixture::{Plane, simulated};
-    use crate::traces::fixture::{Kept, names, tree};
 
     #[test]
     fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {

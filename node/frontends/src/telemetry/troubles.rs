@@ -1,12 +1,11 @@
 //! The metric for the troubles that a node knows of.
 
+use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::ids::NodeName;
 use pando_protocol::trouble::Trouble;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-use crate::troubles::TroubleKind;
 
 pub(super) fn of_troubles(registry: &mut Registry, own: &NodeName, troubles: &[Trouble]) {
     let family = Family::<[(&str, String); 2], Gauge>::default();

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
+use pando_node_runner::children::RunFigures;
 use pando_protocol::spec::NodeAbilities;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -9,7 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::OfPath;
-use crate::runner::children::RunFigures;
 
 pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures], abilities: NodeAbilities) {
     let [memory, memory_limit]: [Family<OfPath, Gauge>; 2] = Default::default();

@@ -1,9 +1,8 @@
 //! What this voter measures of its own work, and what waits for it.
 
+use pando_node_consensus::control::Control;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-
-use crate::control::Control;
 
 /// Registers how long its work takes, what waits for it, and what it keeps on disk.
 pub(super) fn of_work(registry: &mut Registry, control: &Control) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maud::{Markup, html};
+use pando_node_api::{Api, Caller, Inspection};
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::job::JobAction;
 use pando_protocol::mail::{Leftover, Letters};
@@ -17,7 +18,6 @@ pub use self::confirmation::page;
 use super::address::PageAddress;
 use super::pages::PageVisit;
 use super::widgets::counted;
-use crate::api::{Api, Caller, Inspection};
 
 /// What a user can do on the page.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{DOCTYPE, Markup, html};
+use pando_node_api::Caller;
 use pando_protocol::human;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::ViewAge;
@@ -11,7 +12,6 @@ use pando_protocol::page::PageResponse;
 use super::pages::{PageContent, PageVisit};
 use super::widgets::{ago, counted, number};
 use super::{action, assets};
-use crate::api::Caller;
 
 const SECTIONS: [(&str, &str); 5] = [
     ("Overview", "./"),

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_api::Caller;
+use pando_node_host::memory::Reserved;
+use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::page::{MAX_FORM, PageReceipt, PageRequest};
 use pando_protocol::rejection::Rejection;
 
 use super::Dashboard;
-use crate::api::Caller;
-use crate::memory::Reserved;
-use crate::transport::IncomingStream;
 
 /// A request or a response is given up if it makes no progress for this long.
 const SILENCE_LIMIT: Duration = Duration::from_secs(10);

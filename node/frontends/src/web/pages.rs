@@ -20,6 +20,7 @@ mod trends;
 use std::sync::Arc;
 
 use maud::{Markup, html};
+use pando_node_api::Caller;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
@@ -31,7 +32,6 @@ use super::stored_log::StoredLines;
 use super::survey::StateSurvey;
 use super::tails::LogTail;
 use super::widgets::{PAGE_ROWS, hidden, sentence};
-use crate::api::Caller;
 
 /// Everything from which a page is made.
 #[derive(Clone)]

@@ -5,6 +5,7 @@ mod mailboxes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
@@ -19,7 +20,6 @@ use super::action::PageAction;
 use super::address::PageAddress;
 use super::survey::StateSurvey;
 use super::widgets::{PageTone, counted, word};
-use crate::troubles::TroubleKind;
 
 /// Only so many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;

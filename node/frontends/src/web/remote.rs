@@ -3,12 +3,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_node_api::{Api, Caller};
 use pando_protocol::message::{Found, Freshness, Query};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-
-use crate::api::{Api, Caller};
 
 /// An answer serves all pages for this long.
 const REUSED_FOR: Duration = Duration::from_secs(5);

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_api::{Api, Caller};
+use pando_node_host::threads::Pool;
 use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
@@ -11,8 +13,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::address::PageAddress;
 use super::tails::{LINE_BYTES, LINES_KEPT};
-use crate::api::{Api, Caller};
-use crate::threads::Pool;
 
 /// A search ends after this time with what it has found. `pando dashboard` would not wait much longer.
 const SEARCH_LIMIT: Duration = Duration::from_secs(6);

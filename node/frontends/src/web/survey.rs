@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use pando_node_api::{Inspection, Trends};
+use pando_node_host::threads::Pool;
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
@@ -16,8 +18,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::problems::{self, ProblemList};
-use crate::api::{Inspection, Trends};
-use crate::threads::Pool;
 
 /// Verdicts and rates change with time alone. An idle leader writes an entry a little more often than this.
 const LIFETIME: Duration = Duration::from_secs(11);

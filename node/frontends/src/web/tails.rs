@@ -5,6 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_node_api::{Api, Caller};
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::Path;
 use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::Item;
@@ -13,8 +15,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::widgets::shortened;
-use crate::api::{Api, Caller};
-use crate::threads::Pool;
 
 /// The newest lines that are kept. With [`LINE_BYTES`] they fit the memory that the API reserves for a stream.
 pub const LINES_KEPT: usize = 200;

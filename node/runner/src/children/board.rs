@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use imbl::OrdMap;
+use pando_node_guard::procfs;
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::live::LiveRun;
 use pando_protocol::spec::Signal;
@@ -12,9 +14,7 @@ use super::notify::NoticeWatch;
 use super::ports::PortBoard;
 use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
-use crate::guard::procfs;
 use crate::task_streams::TaskBoard;
-use crate::threads::Pool;
 
 /// The runs that have a process. Clones share them.
 #[derive(Debug, Clone, Default)]

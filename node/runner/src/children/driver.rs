@@ -5,6 +5,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use pando_node_guard::GuardLock;
+use pando_node_guard::messages::{Configuration, FromGuard, ToGuard};
+use pando_node_guard::socket::{self, Parcel};
+use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::Incarnation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -15,12 +19,8 @@ use super::preparing::{PreparedRun, PreparingRuns};
 use super::reloads::Reloads;
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError, GuardProcess};
-use crate::guard::GuardLock;
-use crate::guard::messages::{Configuration, FromGuard, ToGuard};
-use crate::guard::socket::{self, Parcel};
 use crate::messages::{ChildEvent, ChildOrder, RunReport};
 use crate::own_folder;
-use crate::threads::DiskThreads;
 use crate::worker::socket::SocketFolder;
 
 /// How long a guard may take to come up.

@@ -23,15 +23,14 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path as FilePath;
 
-use pando_protocol::child;
+use pando_node_guard::MARK_VARIABLE;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::job::SCHEDULED_FOR_VARIABLE;
 use pando_protocol::spec::ProcessSpec;
-use pando_protocol::timestamp;
 use pando_protocol::worker::SOCKET_VARIABLE;
+use pando_protocol::{child, timestamp};
 
 use super::ports::RunPorts;
-use crate::guard::MARK_VARIABLE;
 
 const PASSED_ON: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
 /// Where the node itself has no PATH.

@@ -3,11 +3,10 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use pando_node_guard::messages::{FromGuard, MESSAGE_LIMIT};
+use pando_node_guard::socket::{self, Parcel};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
-
-use crate::guard::messages::{FromGuard, MESSAGE_LIMIT};
-use crate::guard::socket::{self, Parcel};
 
 /// The node's end of the socket.
 #[derive(Debug)]

@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pando_node_guard::{GuardLock, LockError, SweepError, sweep, sys, tree};
 use rustix::process::{Pid, WaitOptions};
-
-use crate::guard::{GuardLock, LockError, SweepError, sweep, sys, tree};
 
 /// How long the reapers get to end their trees by themselves. They need milliseconds; hung ones must not cost the rest of a
 /// lease, and what they leave when they are killed is swept.

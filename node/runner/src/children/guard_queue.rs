@@ -7,10 +7,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::OwnedFd;
 
+use pando_node_guard::messages::{RunId, ToGuard};
+use pando_node_guard::socket::Parcel;
 use pando_protocol::ids::SessionId;
-
-use crate::guard::messages::{RunId, ToGuard};
-use crate::guard::socket::Parcel;
 
 /// Starts that are with the guard and not answered yet: enough to keep two cores busy, and so few that a machine on which each
 /// takes 20 ms hears its guard within a third of the shortest lease's patience. The others wait here.
@@ -104,10 +103,10 @@ impl GuardQueue {
 
 #[cfg(test)]
 mod tests {
+    use pando_node_guard::messages::{Outlives, StartOrder};
     use pando_protocol::ids::Incarnation;
 
     use super::*;
-    use crate::guard::messages::{Outlives, StartOrder};
 
     fn run(number: u64) -> RunId {
         RunId { incarnation: Incarnation(number), probe: 0 }

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use futures_util::future::BoxFuture;
+use pando_node_guard::sentinel::Sentinel;
+use pando_node_guard::{BootTime, GuardLock, sweep};
+use pando_node_host::threads::Pool;
 
 use super::{ChildOptions, ChildrenError, guard_loss};
-use crate::guard::sentinel::Sentinel;
-use crate::guard::{BootTime, GuardLock, sweep};
-use crate::threads::Pool;
 
 /// The machine on which children run.
 pub trait Machine: Debug + Send + Sync {
@@ -110,7 +110,7 @@ fn spawn_guard(
     sentinel: io::PipeWriter,
 ) -> Result<tokio::process::Child, ChildrenError> {
     // An upgrade may have replaced the file since this process started, and the guard must be of the same build.
-    let is_own = crate::builds::own_path().is_ok_and(|own| own == options.program);
+    let is_own = pando_node_host::builds::own_path().is_ok_and(|own| own == options.program);
     tokio::process::Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() })
         .arg0(&options.program)
         .arg("guard")

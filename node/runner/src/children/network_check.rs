@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use pando_node_host::transport::tcp;
 use pando_protocol::spec::{CheckHeaders, NetworkCheck};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -17,7 +18,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ports::{RunPorts, connect_to_loopback};
 use super::probe::{CheckResult, TAIL_BYTES, in_one_line};
 use super::proxy_header::ClientAddresses;
-use crate::transport::tcp;
 
 /// So much of a body is read. Servers log an error if a client leaves before the end.
 const BODY_BYTES: usize = 64 << 10;

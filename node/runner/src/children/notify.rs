@@ -6,6 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram as StdUnixDatagram};
 use std::time::Duration;
 
+use pando_node_guard::procfs::{self, Stat};
 use pando_protocol::live::LiveRun;
 use pando_protocol::spec::{MAX_TIME, MIN_BACKOFF};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, UCred};
@@ -16,7 +17,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::probe::Prober;
-use crate::guard::procfs::{self, Stat};
 use crate::messages::RunReport;
 
 /// The most time that a child can add to its start or its stop.

@@ -9,6 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use imbl::OrdMap;
+use pando_node_guard::procfs;
+pub use pando_node_host::peer::PortNumbers;
+use pando_node_host::transport::tcp;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{ProcessSpec, ProxyProtocol, Signal};
 use rustix::process::Pid;
@@ -21,9 +24,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::proxy_header::ClientAddresses;
 use super::traffic::{ConnectionTraffic, RunTraffic};
-use crate::guard::procfs;
-pub use crate::peer::PortNumbers;
-use crate::transport::tcp;
 
 /// The kernel offers free ports at random, so this many offers fail only if nearly all ports are taken.
 const OFFERS: usize = 100;

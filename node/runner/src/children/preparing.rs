@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::disk::Disk;
+use pando_node_host::threads::Pool;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::disk::Disk;
 use crate::files::NodeFiles;
 use crate::messages::{ChildEvent, ChildOrder, RunStart};
 use crate::own_folder::{self, RunFolders};
-use crate::threads::Pool;
 use crate::worker::socket::{SocketFolder, WorkerSocket};
 
 /// A run that can start, with its socket if it has a mailbox.

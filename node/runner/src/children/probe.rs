@@ -5,6 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_node_guard::messages::{EndedHow, RunEnding};
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::spec::Command;
 use rustix::pipe::PipeFlags;
@@ -13,9 +15,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ports::RunPorts;
-use crate::guard::messages::{EndedHow, RunEnding};
 use crate::messages::{Reporter, RunReport};
-use crate::threads::Pool;
 
 /// How much of a probe's output is kept. It becomes part of one line in `history`.
 pub const TAIL_BYTES: usize = 300;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::threads::Pool;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::ProcessSpec;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::files::NodeFiles;
 use crate::own_folder;
-use crate::threads::Pool;
 
 /// The pause before the files are tried again.
 const PAUSE: Duration = Duration::from_secs(5);

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use pando_node_guard::messages::{EndedHow, RunEnding};
+use pando_node_host::threads::Pool;
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Readiness;
@@ -22,9 +24,7 @@ use super::ready::{await_readiness, recheck_readiness};
 use super::secrets::SecretEntry;
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
-use crate::guard::messages::{EndedHow, RunEnding};
 use crate::messages::{KillReason, Remains, Reporter, RunReport};
-use crate::threads::Pool;
 use crate::worker::WorkerHandle;
 
 /// If a service manager signals all processes of a node, the signals arrive within this time of each other.

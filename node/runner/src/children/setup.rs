@@ -3,14 +3,14 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path as FilePath, PathBuf};
 
+use pando_node_guard::cgroups::{Cgroups, RunCgroup};
+use pando_node_guard::container::ContainerPlan;
+use pando_node_guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::{Command, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
-use crate::guard::cgroups::{Cgroups, RunCgroup};
-use crate::guard::container::ContainerPlan;
-use crate::guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use crate::own_folder;
 
 /// What a run and its probes begin with.

@@ -6,6 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
+use pando_node_host::threads::Pool;
+use pando_node_host::traces::{Handling, Traces};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;
@@ -23,15 +27,11 @@ use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
 use super::{ChildOptions, ChildrenError, RunBoard};
-use crate::guard::cgroups::Cgroups;
-use crate::guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
 use crate::logs::capture::{Pipes, capture};
 use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::LogWriter;
 use crate::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
-use crate::threads::Pool;
-use crate::traces::{Handling, Traces};
 use crate::worker::WorkerHandle;
 use crate::worker::socket::WorkerSocket;
 use crate::worker::state::WorkerLimits;
@@ -662,8 +662,9 @@ fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimit
 
 #[cfg(test)]
 mod tests {
+    use pando_node_guard::GuardLock;
+
     use super::*;
-    use crate::guard::GuardLock;
 
     #[tokio::test(start_paused = true)]
     async fn a_path_that_never_runs_again_is_forgotten_with_its_logs() {

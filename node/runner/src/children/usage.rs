@@ -5,14 +5,13 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_node_guard::cgroups::RunCgroup;
+use pando_node_guard::procfs::{self, Stat};
 use pando_protocol::live::ResourceUsage;
 use pando_protocol::spec::ResourceLimits;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::Pid;
 use tokio::time::Instant;
-
-use crate::guard::cgroups::RunCgroup;
-use crate::guard::procfs::{self, Stat};
 
 /// A measurement is reused for this long. CPU time has steps of 10 ms, so a shorter interval would be inexact.
 const FRESH_FOR: Duration = Duration::from_secs(1);

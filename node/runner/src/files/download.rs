@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_host::threads::DiskThreads;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::spec::CheckHeaders;
 use tokio::sync::Semaphore;
@@ -11,7 +12,6 @@ use tokio::sync::Semaphore;
 use super::shared_work::SharedWork;
 use super::web::{self, DOWNLOAD_LIMIT, SILENCE_LIMIT};
 use super::{FileFolder, on_own_thread};
-use crate::threads::DiskThreads;
 
 /// The largest download. The cache has room for two, the old and the new version of a program.
 const MAX_DOWNLOAD: u64 = 2 << 30;

@@ -7,11 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use pando_node_host::disk::folder;
 use pando_protocol::files::Checksum;
 use rand::Rng;
 use ring::digest::{Context, SHA256};
-
-use crate::disk::folder;
 
 /// Above this size, the cache drops the files that were not used for the longest time.
 const CACHE_BYTES: u64 = 4 << 30;

@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+use pando_node_guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use self::formats::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform, own_architecture};
 use super::archive::Unpacker;
-use crate::guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
 
 /// The most bytes in one of the JSON files of an image.
 const MAX_JSON: u64 = 4 << 20;

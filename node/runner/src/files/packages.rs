@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pando_node_host::threads::DiskThreads;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::ids::{Incarnation, Path};
@@ -10,7 +11,6 @@ use pando_protocol::spec::ProcessSpec;
 
 use super::unpacked::{self, unpacked_folder};
 use super::{NodeFiles, on_own_thread};
-use crate::threads::DiskThreads;
 
 impl NodeFiles {
     /// Gets all files of a spec onto this node before a run needs them. If the caller gives up, the work continues.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use pando_node_host::threads::Pool;
 use tokio::sync::watch;
 
 use super::QUESTION_LIMIT;
-use crate::threads::Pool;
 
 type Outcome = Option<Result<(), String>>;
 

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
+use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
 use pando_protocol::files::Checksum;
 use pando_protocol::package::{Package, PackageKind};
 use rustix::fs::{FlockOperation, flock};
@@ -22,7 +23,6 @@ use super::archive::Unpacker;
 use super::folder::{FileFolder, SparingWriter, ensure_room};
 use super::image;
 use super::writer::{FolderWriter, below};
-use crate::guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
 
 /// An unpacked package that nothing has used for this long goes when the next one is unpacked.
 const UNUSED: Duration = Duration::from_secs(60 * 60);

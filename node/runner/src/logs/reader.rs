@@ -10,12 +10,12 @@ use std::path::{Path as FilePath, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use pando_node_host::peer::PeerItem;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 
 use super::cursor::{LogCursor, LogRemark};
 use super::log_folder;
-use crate::peer::PeerItem;
 
 /// So many logs keep their files open and a block in memory. The others are opened again for each turn.
 const OPEN_LOGS: usize = 16;

@@ -35,7 +35,7 @@ async fn write(writer: &LogWriter, batch: LogBatch) {
 
 fn start(file_bytes: u64) -> (TempDir, LogWriter) {
     let data = tempfile::tempdir().unwrap();
-    let writer = LogWriter::start(crate::disk::Disk::new(data.path()), file_bytes).unwrap();
+    let writer = LogWriter::start(pando_node_host::disk::Disk::new(data.path()), file_bytes).unwrap();
     (data, writer)
 }
 

@@ -14,6 +14,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path as FilePath, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pando_node_host::disk::{Disk, remedy};
+use pando_node_host::threads;
 use pando_protocol::ids::{Incarnation, Path};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
@@ -22,8 +24,6 @@ use tokio::time::timeout;
 use super::expiry::{self, LOGS_KEPT_FOR};
 use super::file::{self, LogFile, LogRecord};
 use super::{LOG_FILES, log_folder, unwritten};
-use crate::disk::{Disk, remedy};
-use crate::threads;
 
 /// Batches that wait for the disk. Each comes from one read of a pipe. They take some 30 MiB if the disk hangs and the
 /// children write only empty lines, and far less otherwise.

@@ -19,12 +19,11 @@
 //! assumes that no two machines share a machine id: whoever clones a disk must give the clone a new one.
 #![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::str::FromStr;
+use std::{fs, io};
 
-use crate::guard::GuardLock;
+use pando_node_guard::GuardLock;
 
 /// The number of the first PID namespace of every kernel.
 pub(crate) const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;

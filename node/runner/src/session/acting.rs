@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_node_guard::messages::{FromGuard, RunId, ToGuard};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_supervision::desired::{Action, Local, plan};
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use super::surviving::{never_started, plan_with};
 use super::{Runner, SessionState};
 use crate::error::{RunnerError, Silence};
-use crate::guard::messages::{FromGuard, RunId, ToGuard};
 use crate::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 use crate::voters::assignments::Assignments;
 

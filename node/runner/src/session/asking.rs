@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
 
 use super::{Facts, HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
-use crate::guard::BootTime;
 use crate::lease::{Lease, SentBeat};
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::Heard;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pando_node_guard::messages::FromGuard;
 use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
 
 use super::{Runner, RunnerInput, SessionState};
 use crate::error::{RunnerError, Silence};
-use crate::guard::messages::FromGuard;
 use crate::messages::{ChildEvent, ChildOrder, Processes};
 
 /// After the node has killed a hung guard, it waits this long for the children to be gone before it exits.

@@ -12,9 +12,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
 use pando_protocol::ids::SessionId;
 
-use crate::guard::BootTime;
 use crate::lease::FENCE_PATIENCE;
 
 /// The node looks this often for an owed fence, spread over [`FENCE_PATIENCE`]. It counts looks instead of time, so

@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_supervision::desired::Local;
 
 use super::{Runner, SessionState};
-use crate::guard::BootTime;
 use crate::messages::{ChildOrder, Processes};
 
 /// During a shutdown, the children have at most this long to stop.

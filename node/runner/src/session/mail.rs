@@ -6,13 +6,13 @@
 
 use std::collections::VecDeque;
 
+use pando_node_guard::BootTime;
 use pando_protocol::added::KEYS;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::session::Observation;
 
 use super::{HeldSession, Runner, SessionState};
-use crate::guard::BootTime;
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::Voters;
 use crate::worker::state::shortened;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pando_node_guard::{BootTime, FENCE_MARGIN};
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
 
 use super::{HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
-use crate::guard::{BootTime, FENCE_MARGIN};
 use crate::lease::SentBeat;
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::{Heard, Voters};

@@ -3,10 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
 use pando_protocol::mail::Settlement;
 use pando_protocol::session::Observation;
-
-use crate::guard::BootTime;
 
 /// The most observations that one beat sends again, so that they do not crowd out the beats.
 const SAID_AT_ONCE: usize = 256;

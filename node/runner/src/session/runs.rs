@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_guard::messages::Outlives;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Ending, Wanted};
@@ -14,7 +15,6 @@ use pando_supervision::desired::Local;
 use tokio::time::Instant;
 
 use self::cut_off::{LocalHealth, RestartMemory};
-use crate::guard::messages::Outlives;
 
 /// The runs of a session.
 #[derive(Debug, Default)]

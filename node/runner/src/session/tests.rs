@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use pando_node_guard::messages::FromGuard;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
@@ -16,7 +17,6 @@ use super::leaving::STOP_TOGETHER;
 use super::over::LINGER_LIMIT;
 use super::*;
 use crate::ChildOrder;
-use crate::guard::messages::FromGuard;
 use crate::record::scope;
 
 mod cut_off;
@@ -142,7 +142,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
 }
 
 fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut World)) {
-    crate::threads::on_paused_time(async {
+    pando_node_host::threads::on_paused_time(async {
         let folder = tempfile::tempdir().unwrap();
         let (say, messages) = mpsc::channel(1_000);
         let (heard, hearing) = mpsc::channel(1_000);

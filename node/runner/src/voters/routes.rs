@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
+use pando_node_host::transport::{Lane, detour};
 use pando_protocol::client::quic::acknowledged_packets;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
@@ -13,7 +14,6 @@ use quinn::Connection;
 use tokio::time::{Instant, sleep};
 
 use super::{REDIAL, Stream, VoterLink};
-use crate::transport::{Lane, detour};
 
 /// How the streams of a session reach a voter.
 #[derive(Debug, Clone, PartialEq, Eq)]

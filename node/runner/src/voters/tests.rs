@@ -1,13 +1,13 @@
 //! Streams to a voter that the test plays, over QUIC.
 
+use pando_node_host::transport::IncomingStream;
+use pando_node_host::transport::fixture::{Cluster, LIMIT};
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::Observation;
 use tokio::time::timeout;
 
 use super::*;
-use crate::transport::IncomingStream;
-use crate::transport::fixture::{Cluster, LIMIT};
 
 const SESSION: SessionId = SessionId(1);
 
@@ -30,7 +30,7 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
     let (voters, mut heard, _tasks) =
-        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
@@ -74,7 +74,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();
     let (voters, mut heard, _tasks) =
-        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: BTreeMap<u8, IncomingStream> = BTreeMap::new();
     while streams.len() < 3 {
         let stream = timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap();
@@ -95,7 +95,10 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
     }
     let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
-    assert_eq!(session.reader.expect::<RunnerWord>().await.unwrap(), RunnerWord::Build(crate::builds::own(1)));
+    assert_eq!(
+        session.reader.expect::<RunnerWord>().await.unwrap(),
+        RunnerWord::Build(pando_node_host::builds::own(1))
+    );
     let holds = RunnerWord::Holds { session: SESSION, hand: 3, window: None };
     voters.say(&holds);
     for channel in [Channel::Mail, Channel::Session] {

@@ -9,11 +9,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use pando_node_host::disk::Disk;
+use pando_node_host::threads::DiskThreads;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use tokio::net::{UnixListener, UnixStream};
-
-use crate::disk::Disk;
-use crate::threads::DiskThreads;
 
 /// Most bytes of a socket's path: what the kernel takes, without the zero at its end.
 const MAX_SOCKET_PATH: usize = 107;

@@ -1,5 +1,6 @@
 //! Desks behind real sockets, with workers that the test plays.
 
+use pando_node_host::traces::Traces;
 use pando_protocol::mail::{Headers, Readiness, Word};
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
@@ -9,7 +10,6 @@ use tokio::net::UnixStream;
 use super::socket::SocketFolder;
 use super::*;
 use crate::messages::{KillReason, Remains};
-use crate::traces::Traces;
 
 const SOON: Duration = Duration::from_secs(20);
 const RUN: Incarnation = Incarnation(1);
@@ -30,7 +30,7 @@ impl Played {
         let data = tempfile::tempdir().unwrap();
         let socket = SocketFolder::open(data.path(), "mark")
             .unwrap()
-            .listen(&crate::disk::Disk::new(data.path()))
+            .listen(&pando_node_host::disk::Disk::new(data.path()))
             .await
             .unwrap();
         let (path, (report, reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
@@ -239,8 +239,11 @@ async fn there_is_one_connection_and_the_socket_is_gone_with_it() {
 #[tokio::test]
 async fn a_worker_that_never_came_leaves_no_socket() {
     let data = tempfile::tempdir().unwrap();
-    let socket =
-        SocketFolder::open(data.path(), "mark").unwrap().listen(&crate::disk::Disk::new(data.path())).await.unwrap();
+    let socket = SocketFolder::open(data.path(), "mark")
+        .unwrap()
+        .listen(&pando_node_host::disk::Disk::new(data.path()))
+        .await
+        .unwrap();
     let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
     let handle = WorkerHandle::open(
         socket,
@@ -262,8 +265,11 @@ async fn a_worker_that_never_came_leaves_no_socket() {
 async fn the_rust_client_works_through_what_it_is_given() {
     use pando_protocol::worker::{Failure, Worker};
     let data = tempfile::tempdir().unwrap();
-    let socket =
-        SocketFolder::open(data.path(), "mark").unwrap().listen(&crate::disk::Disk::new(data.path())).await.unwrap();
+    let socket = SocketFolder::open(data.path(), "mark")
+        .unwrap()
+        .listen(&pando_node_host::disk::Disk::new(data.path()))
+        .await
+        .unwrap();
     let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
     let handle = WorkerHandle::open(
         socket,

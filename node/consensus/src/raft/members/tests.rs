@@ -1,11 +1,11 @@
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use pando_node_host::transport::fixture::{Cluster, LIMIT};
 use tokio::time::{sleep, timeout};
 
 use super::super::fixture::TestVoter;
 use super::super::types::{Entry, LeaderId, Membership, Vote};
 use super::*;
-use crate::transport::fixture::{Cluster, LIMIT};
 
 /// Starts the membership task of a voter. It ends when the returned sender is dropped.
 fn start_task(voter: &TestVoter, configured: Configured) -> mpsc::Sender<ChangeRequest> {

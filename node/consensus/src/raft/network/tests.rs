@@ -1,5 +1,6 @@
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
+use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
 use pando_protocol::spec_file::{self, Format};
@@ -9,7 +10,6 @@ use super::super::fixture::{TestVoter, network};
 use super::super::types::{Entry, LeaderId, LogId};
 use super::*;
 use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
-use crate::transport::fixture::{Cluster, LIMIT, Node};
 
 /// A link from n1 to a node n2 that leaves its streams to the test.
 fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
+use pando_node_host::disk::{Disk, DiskOperation};
 use pando_node_host::played::{self, Surroundings, Work};
 use raft_log::Callback;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::files::{LogChange, LogFiles};
-use crate::disk::{Disk, DiskOperation};
 use crate::storage::format::StoredLogId;
 use crate::storage::wal::Flushed;
 

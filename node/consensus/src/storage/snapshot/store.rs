@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use pando_node_host::disk::folder;
+use pando_node_host::threads::DropAside;
 use pando_supervision::Cluster;
 use pando_supervision::parts::parts;
 
 use super::format::{self, Header, ReadError, Reader};
 use super::{Snapshot, SnapshotContent};
-use crate::disk::folder;
 use crate::storage::error::StorageError;
-use crate::threads::DropAside;
 
 const CURRENT: &str = "snapshot";
 const UNFINISHED_PREFIX: &str = "snapshot-";

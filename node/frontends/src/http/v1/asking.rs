@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
+use pando_node_api::mismatch;
 use pando_protocol::mail::{Payload, Shown};
 use pando_protocol::message::{Asked, Found, Query};
 use pando_protocol::sentences;
@@ -14,7 +15,6 @@ use super::ApiResult;
 use super::reading::outcome;
 use super::request::{ApiRequest, wait_limit};
 use super::sending::{ContextParams, KeyParams, MessageParams, RawBytes, single_message};
-use crate::api::mismatch;
 use crate::http::problem::ProblemKind;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);

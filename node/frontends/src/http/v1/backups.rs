@@ -5,6 +5,9 @@ use std::io::{self, Write};
 
 use axum::body::{Body, HttpBody};
 use futures_util::{StreamExt, stream};
+use pando_node_api::REQUEST_LIMIT;
+use pando_node_host::threads::{DiskThreads, DropAside};
+use pando_node_runner::files::SparingWriter;
 use pando_protocol::backup::BackupSummary;
 use pando_protocol::backup::file::BackupEncoder;
 use pando_protocol::backup::restore::{RestoreRequest, VerifiedBackup};
@@ -18,10 +21,7 @@ use super::request::ApiRequest;
 use super::sending::RawBytes;
 use super::streams::streamed;
 use super::{ApiResult, ApiRoutes};
-use crate::api::REQUEST_LIMIT;
 use crate::http::problem::{ProblemKind, malformed};
-use crate::runner::files::SparingWriter;
-use crate::threads::{DiskThreads, DropAside};
 
 /// The largest backup that a client may send.
 const MAX_BACKUP: u64 = 4 << 30;

@@ -1,5 +1,6 @@
 //! Starts, stops, scales and signals children.
 
+use pando_node_api::mismatch;
 use pando_protocol::ids::{Incarnation, NodeName};
 use pando_protocol::input;
 use pando_protocol::json::DifferenceJson;
@@ -12,7 +13,6 @@ use utoipa_axum::routes;
 use super::reading::outcome;
 use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()

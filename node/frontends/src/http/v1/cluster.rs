@@ -1,5 +1,6 @@
 //! Reads and changes the nodes, the members of Raft, and the leader.
 
+use pando_node_api::mismatch;
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::json::{ClusterJson, ClusterStatusJson, MemberJson, StatusJson, weakest};
@@ -15,7 +16,6 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 use crate::http::problem::malformed;
 
 pub fn routes() -> ApiRoutes {

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use pando_node_api::mismatch;
 use pando_protocol::json::DeadLetterJson;
 use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Found, Freshness, Query, ViewAge};
@@ -18,7 +19,6 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome};
 use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 use crate::http::problem::malformed;
 
 /// A redrive or purge begins no further batch after this time. Many clients and proxies give up after 30 s.

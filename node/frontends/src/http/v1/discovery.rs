@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
+use pando_node_api::{Caller, mismatch};
+use pando_node_host::threads::stand_aside;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::input;
 use pando_protocol::message::{Found, Freshness, Query};
@@ -15,8 +17,6 @@ use utoipa_axum::routes;
 
 use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
-use crate::api::{Caller, mismatch};
-use crate::threads::stand_aside;
 
 /// The port of `--http`, unless the operator chooses another one.
 const METRICS_PORT: u16 = 7480;

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::stream::unfold;
+use pando_node_api::ItemStream;
 use pando_protocol::ids::Path;
 use pando_protocol::json::EventJson;
 use pando_protocol::message::{Call, Freshness, Item, Query};
@@ -20,7 +21,6 @@ use super::reading::json_line;
 use super::request::{ApiRequest, parsed, wait_limit};
 use super::streams::{EVENT_STREAM, KEEP_ALIVE, streamed};
 use super::{ApiResult, ApiRoutes};
-use crate::api::ItemStream;
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
 
 /// A client may know an event before this node does. The node has this long to catch up.

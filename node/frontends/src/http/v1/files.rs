@@ -1,6 +1,7 @@
 //! Brings the files that a spec names into the cluster.
 
 use axum::body::Body;
+use pando_node_api::mismatch;
 use pando_protocol::files::{FileCall, FileReply, MAX_SENT_FILE};
 use pando_protocol::message::{Call, Reply};
 use pando_protocol::spec::TreeSpec;
@@ -12,7 +13,6 @@ use super::ApiResult;
 use super::reading::outcome;
 use super::request::{ApiRequest, MAX_WAIT};
 use super::sending::RawBytes;
-use crate::api::mismatch;
 use crate::http::problem::ProblemKind;
 
 /// A file that a majority of the voters has stored.

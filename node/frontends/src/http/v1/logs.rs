@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use futures_util::stream::unfold;
+use pando_node_api::ItemStream;
 use pando_protocol::ids::Path;
 use pando_protocol::json::LogJson;
 use pando_protocol::logs::{LogPositions, LogProgress, LogRequest, LogResume};
@@ -18,7 +19,6 @@ use super::ApiResult;
 use super::reading::json_line;
 use super::request::{ApiRequest, parsed};
 use super::streams::{EVENT_STREAM, KEEP_ALIVE, streamed};
-use crate::api::ItemStream;
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
 
 /// A refusal comes at once, but a followed log may be silent. The response begins after this time at the latest.

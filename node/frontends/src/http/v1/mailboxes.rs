@@ -1,5 +1,6 @@
 //! Reads, pauses and purges mailboxes.
 
+use pando_node_api::mismatch;
 use pando_protocol::json::MessageJson;
 use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
@@ -13,7 +14,6 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 use crate::http::problem::{HttpProblem, MessageFate, malformed};
 
 pub fn routes() -> ApiRoutes {

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use axum::http::header::LINK;
 use axum::response::{IntoResponse, Response};
+use pando_node_host::threads::stand_aside;
 use pando_protocol::message::ViewAge;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -11,7 +12,6 @@ use utoipa::IntoParams;
 use super::ApiResult;
 use super::request::ApiRequest;
 use crate::http::problem::{ProblemKind, malformed};
-use crate::threads::stand_aside;
 
 const DEFAULT_ROWS: u32 = 1_000;
 /// The largest tree fits into one page.

@@ -3,6 +3,8 @@
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use pando_node_api::{Caller, LARGE};
+use pando_node_host::memory::Reserved;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -12,9 +14,7 @@ use utoipa::IntoParams;
 
 use super::ApiResult;
 use super::request::ApiRequest;
-use crate::api::{Caller, LARGE};
 use crate::http::problem::ProblemKind;
-use crate::memory::Reserved;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -30,13 +30,13 @@ macro_rules! read {
     ($request:expr, $query:expr, $variant:ident, at $at:expr) => {
         match $request.read_list($at, $query, pando_protocol::message::Found::$variant(Vec::new())).await? {
             (pando_protocol::message::Found::$variant(found), view) => (found, view),
-            _ => return Err(crate::api::mismatch().into()),
+            _ => return Err(pando_node_api::mismatch().into()),
         }
     };
     ($request:expr, $query:expr, $variant:ident) => {
         match $request.read($query).await? {
             (pando_protocol::message::Found::$variant(found), view) => (found, view),
-            _ => return Err(crate::api::mismatch().into()),
+            _ => return Err(pando_node_api::mismatch().into()),
         }
     };
 }

@@ -12,18 +12,19 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use pando_node_api::{Api, Caller, REQUEST_LIMIT};
+use pando_node_host::memory::Reserved;
 use pando_protocol::ids::Path;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, input};
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, error::Elapsed, timeout_at};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
 use super::{ApiResult, document};
-use crate::api::{Api, Caller, REQUEST_LIMIT};
 use crate::http::credentials::authenticate;
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
-use crate::memory::Reserved;
 use crate::switch::switch;
 
 /// Requests that wait or stream. They may take half of a port's connections, so health checks still get through.

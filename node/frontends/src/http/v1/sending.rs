@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use axum::body::Body;
+use pando_node_api::{LARGE, mismatch};
+use pando_node_host::threads::stand_aside;
 use pando_protocol::ids::NodeName;
 use pando_protocol::json::SentJson;
 use pando_protocol::mail::{
@@ -20,9 +22,7 @@ use super::reading::outcome;
 use super::request::{ApiRequest, from_json};
 use super::scheduled::WhenParams;
 use super::{ApiResult, ApiRoutes};
-use crate::api::{LARGE, mismatch};
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
-use crate::threads::stand_aside;
 
 /// The largest batch fits into this much JSON, even in base64.
 const MAX_JSON: usize = 4 << 20;

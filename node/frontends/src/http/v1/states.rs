@@ -1,5 +1,6 @@
 //! Lists, shows and deletes the state of keys.
 
+use pando_node_api::mismatch;
 use pando_protocol::keyed::KeyRow;
 use pando_protocol::message::{Change, Found, Query, ViewAge};
 use serde::Deserialize;
@@ -11,7 +12,6 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome};
 use super::request::ApiRequest;
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 use crate::http::problem::ProblemKind;
 
 pub fn routes() -> ApiRoutes {

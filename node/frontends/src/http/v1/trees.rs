@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_node_api::mismatch;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query, Settled};
 use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
@@ -17,7 +18,6 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, read};
 use super::request::{ApiRequest, wait_limit};
 use super::{ApiResult, ApiRoutes};
-use crate::api::mismatch;
 use crate::http::problem::ProblemKind;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);

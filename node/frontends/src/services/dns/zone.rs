@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_api::{Api, Caller};
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Found, Freshness, Query};
 use pando_protocol::role::Role;
@@ -15,7 +16,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::message::{A, AAAA, ANY, ErrorCode, Record, SOA, SRV, TTL, is_name};
-use crate::api::{Api, Caller};
 
 /// An answer names at most so many instances, which are chosen at random.
 const MOST_INSTANCES: usize = 100;

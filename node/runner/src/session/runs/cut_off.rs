@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pando_node_guard::messages::{Outlives, StopLimit};
 use pando_protocol::human;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, LocalRestart, Observation, Wanted};
@@ -12,7 +13,6 @@ use pando_supervision::nodes::cut_off::restarts_locally;
 use pando_supervision::state::intensity::{delay, dice};
 
 use super::{SessionRun, SessionRuns};
-use crate::guard::messages::{Outlives, StopLimit};
 
 /// What decides about the next local restart of a run.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! Runs with `on_disconnect = "continue"` or `stop_after`.
 
+use pando_node_guard::messages::RunId;
 use pando_protocol::spec::{Backoff, Restart, Shutdown};
 
 use super::*;
-use crate::guard::messages::RunId;
 
 fn with(number: u64, path: &str, edit: impl FnOnce(&mut ProcessSpec)) -> Wanted {
     let mut run = Wanted { path: path.parse().unwrap(), ..wanted(number) };

@@ -1,7 +1,8 @@
 //! What a node does whose guard hangs, forgets or dies.
 
+use pando_node_guard::FENCE_MARGIN;
+
 use super::*;
-use crate::guard::FENCE_MARGIN;
 
 #[test]
 fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_gone() {
