@@ -12,6 +12,7 @@ COPY Cargo.toml Cargo.lock ./
 COPY protocol/Cargo.toml protocol/
 COPY node/supervision/Cargo.toml node/supervision/
 COPY node/guard/Cargo.toml node/guard/
+COPY node/telemetry/Cargo.toml node/telemetry/
 COPY node/host/Cargo.toml node/host/
 COPY node/runner/Cargo.toml node/runner/
 COPY node/consensus/Cargo.toml node/consensus/

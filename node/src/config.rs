@@ -12,7 +12,7 @@ use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
 use pando_node_consensus::storage::retention::DEFAULT_LOG_BYTES;
 use pando_node_frontends::http::HttpsConfig;
-use pando_node_host::traces::Collector;
+use pando_node_telemetry::traces::Collector;
 use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;

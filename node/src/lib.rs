@@ -5,7 +5,7 @@
 //!   api                   the calls of clients
 //!   consensus | runner    the replicated state | the lease and the children of this node
 //!   host                  threads, disk, memory, connections
-//!   guard                 the processes that start and kill children
+//!   guard | telemetry     the processes that start and kill children | traces and samples
 //! ```
 //!
 //! Each part is a crate that uses only those below it. [`node::run`] builds them and connects them with handles and

@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use pando_node_api::local::LocalChildren;
+use pando_node_api::program_switch::AfterShutdown;
 use pando_node_api::read_queue::ReadQueue;
 use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
@@ -24,7 +25,6 @@ use pando_node_guard::GuardLock;
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::{liveness, server};
-use pando_node_host::upgrade::AfterShutdown;
 use pando_node_runner::children::{ChildOptions, ChildProcesses};
 use pando_node_runner::voters::{OwnVoter, connect};
 use pando_node_runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
@@ -94,7 +94,7 @@ impl StartedNode {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
-            let follow = pando_node_frontends::telemetry::traces::follow(
+            let follow = pando_node_frontends::event_traces::follow(
                 control,
                 resources.traces.clone(),
                 resources.cluster.clone(),

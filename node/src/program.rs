@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+use pando_node_api::program_switch;
 use pando_node_guard as guard;
 use pando_node_guard::{journal, launcher};
-use pando_node_host::{builds, threads, upgrade};
+use pando_node_host::{builds, threads};
 use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
@@ -132,7 +133,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let ended = runtime.block_on(node::run(config));
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
-    let switch = |next| upgrade::switch_if_wanted(next, open_files, logging::flush);
+    let switch = |next| program_switch::switch_if_wanted(next, open_files, logging::flush);
     match ended.and_then(|next| switch(next).context("cannot start the installed program")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

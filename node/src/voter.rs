@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use futures_util::FutureExt;
+use pando_node_consensus::admission::Capacities;
 use pando_node_consensus::control::{ChangeRequest, Control, EventFeed, ProofRequest, Proposal, Published, members_of};
 use pando_node_consensus::instruments::Instruments;
 use pando_node_consensus::raft::config::{RaftTimes, raft_config};
@@ -26,7 +27,6 @@ use pando_node_consensus::troubles::WallClock;
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
 use pando_node_host::memory::Memory;
-use pando_node_host::memory::capacity::Capacities;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::{Credentials, Peers};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pando_node_consensus::admission::weight;
 use pando_node_consensus::survivor::{SurvivingState, missing_file};
 use pando_node_host::builds;
-use pando_node_host::memory::capacity::weight;
 use pando_node_host::threads::Pool;
 use pando_protocol::backup::{BackupRecord, BackupSummary};
 use pando_protocol::files::Checksum;

@@ -38,6 +38,7 @@ mod members;
 mod node_socket;
 mod permissions;
 mod ports;
+pub mod program_switch;
 mod read;
 pub mod read_queue;
 mod relay;
@@ -61,9 +62,9 @@ use pando_node_consensus::sessions::LeaseTaskHandle;
 use pando_node_consensus::troubles::Troubles;
 use pando_node_host::directory::Directory;
 use pando_node_host::memory::Memory;
-use pando_node_host::traces::Traces;
 use pando_node_host::transport::Peers;
 use pando_node_runner::files::NodeFiles;
+use pando_node_telemetry::traces::Traces;
 use pando_protocol::ids::NodeName;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::UnservedAddress;
@@ -98,7 +99,7 @@ pub struct Api {
     /// How fresh that is; `None` on an agent.
     pub freshness: Option<FreshnessTracker>,
     /// The Raft log, for backups without a leader; `None` on an agent.
-    pub log: Option<storage::log::LogStore>,
+    pub log: Option<pando_node_consensus::storage::log::LogStore>,
     /// The ways to other nodes.
     pub peers: Peers,
     /// The voters.
@@ -120,7 +121,7 @@ pub struct Api {
     /// The build of this node.
     pub build: pando_protocol::session::Build,
     /// Whether this node is about to stop.
-    pub upgrade: pando_node_host::upgrade::Upgrade,
+    pub upgrade: program_switch::Upgrade,
     /// Held while this node sends a backup.
     pub backing_up: tokio::sync::Mutex<()>,
     /// The service addresses on which this node cannot listen.

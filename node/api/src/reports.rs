@@ -1,7 +1,7 @@
 //! The answers that come from the state alone, and what they cost.
 
+use pando_node_consensus::admission::members;
 use pando_node_host::memory::Memory;
-use pando_node_host::memory::admission::members;
 use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_node_host::memory::Reserved;
-use pando_node_host::memory::capacity::{Capacity, weight};
+use pando_node_consensus::admission::weight;
+use pando_node_host::memory::{Capacity, Reserved};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::IncomingStream;

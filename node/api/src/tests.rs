@@ -38,7 +38,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         memory: Memory::new(None),
         reads: Default::default(),
         writers: Default::default(),
-        build: builds::own(pando_supervision::RULES),
+        build: pando_node_host::builds::own(pando_supervision::RULES),
         upgrade: Default::default(),
         backing_up: Default::default(),
         unserved: Default::default(),
@@ -55,7 +55,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         directory: Directory::new(BTreeMap::new()),
         children: LocalChildren::new(
             own,
-            disk::Disk::new(PathBuf::new()),
+            pando_node_host::disk::Disk::new(PathBuf::new()),
             RunnerHandle::to_nobody(),
             Default::default(),
         ),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
-use pando_node_host::trends::{Metric, NodeSample, SLOT_MS, TrendRecord};
+use pando_node_telemetry::trends::{Metric, NodeSample, SLOT_MS, TrendRecord};
 use pando_protocol::human;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use tokio::time::{Instant, sleep};

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
-use pando_node_host::upgrade::{self, CHECK_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -15,6 +14,7 @@ use tokio::time::Instant;
 
 use super::forward::no_leader;
 use super::{Api, mismatch};
+use crate::program_switch::{self, CHECK_LIMIT};
 
 /// The time for the way to the node and back.
 const TRAVEL: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ impl Api {
 
     pub(super) async fn upgrade_here(&self, restart: bool, force: bool) -> Answer {
         let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
-        let installed = upgrade::check(&self.build).await.map_err(refusal)?;
+        let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
             // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
             let departure = self.upgrade.announce();

@@ -11,6 +11,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
+pub mod admission;
 pub mod control;
 pub mod freshness;
 pub mod instruments;

@@ -5,13 +5,15 @@
 //! | [`http`] | the HTTP API, health and readiness |
 //! | [`web`] | the web page |
 //! | [`services`] | the addresses of services, and DNS |
-//! | [`telemetry`] | metrics, and the traces of events |
+//! | [`metrics`] | the metrics for Prometheus |
+//! | [`event_traces`] | the traces of applied specs and dead letters |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
+pub mod event_traces;
 pub mod http;
 mod http_peer;
+pub mod metrics;
 pub mod services;
 pub mod switch;
-pub mod telemetry;
 pub mod web;

@@ -4,8 +4,7 @@
 //! | --- | --- |
 //! | [`threads`], [`disk`], [`memory`] | the threads, the disk and the memory of this process |
 //! | [`transport`], [`directory`], [`peer`] | the connections to other nodes, their addresses, and the calls between nodes |
-//! | [`builds`], [`upgrade`], [`restart`] | which program runs, and what follows when it ends |
-//! | [`traces`] | spans and their export |
+//! | [`builds`], [`restart`] | which program runs, and whether it should start again after a failure |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
@@ -18,7 +17,4 @@ pub mod peer;
 pub mod played;
 pub mod restart;
 pub mod threads;
-pub mod traces;
 pub mod transport;
-pub mod trends;
-pub mod upgrade;

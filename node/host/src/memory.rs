@@ -5,8 +5,7 @@
 //!                                                        └─► capacity for the state ──► the leader: `send` says *full*
 //! ```
 
-pub mod admission;
-pub mod capacity;
+mod capacity;
 mod limits;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub use self::capacity::Capacity;
 pub use self::limits::MemoryReading;
 
 /// The memory of this process. Cheap to clone.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_node_telemetry::trends::{NodeSample, TrendRecord};
 use pando_protocol::added;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::ids::{Incarnation, NodeName, Path};
@@ -17,9 +18,8 @@ use pando_protocol::spec::{ProcessSpec, Signal};
 use pando_protocol::trouble::Trouble;
 use serde::{Deserialize, Serialize};
 
-use crate::memory::capacity::Capacity;
+use crate::memory::Capacity;
 use crate::transport::{Lane, Peers};
-use crate::trends::{NodeSample, TrendRecord};
 
 /// One request between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

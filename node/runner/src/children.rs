@@ -41,7 +41,7 @@ use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::VoterAddress;
 use pando_node_guard::{BootTime, GuardLock, OBITUARY_LIMIT};
 use pando_node_host::disk::Disk;
-use pando_node_host::traces::Traces;
+use pando_node_telemetry::traces::Traces;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 

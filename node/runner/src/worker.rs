@@ -16,7 +16,7 @@ use std::io;
 use std::time::Duration;
 
 use pando_node_host::deadline::until;
-use pando_node_host::traces::Handling;
+use pando_node_telemetry::traces::Handling;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::worker::{Lines, MAX_LINE};

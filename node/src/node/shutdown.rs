@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pando_node_api::program_switch::AfterShutdown;
 use pando_node_consensus::control::{Control, members_of};
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_host::threads::Pool;
-use pando_node_host::upgrade::AfterShutdown;
 use pando_node_runner::Feeds;
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinSet;

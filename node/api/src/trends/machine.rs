@@ -1,6 +1,6 @@
 //! Measures the memory and CPU of the whole machine.
 
-use pando_node_host::trends::Metric;
+use pando_node_telemetry::trends::Metric;
 
 /// Remembers the busy and the total CPU time of the last reading.
 #[derive(Default)]

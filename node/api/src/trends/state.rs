@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_node_host::trends::{Mark, Metric, SLOT_MS};
+use pando_node_telemetry::trends::{Mark, Metric, SLOT_MS};
 use pando_protocol::ids::Path;
 use pando_supervision::{Cluster, Event, EventKind, mail};
 

@@ -1,7 +1,6 @@
 //! Keeps the time for applying one entry bounded: commands that touch many members or messages go into entries of their
 //! own.
 
-use pando_node_host::memory::admission::members;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::mail::{Letters, Word};
@@ -9,6 +8,8 @@ use pando_protocol::operation::Operation;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::MAX_MEMBERS;
 use pando_supervision::{Cluster, Command};
+
+use crate::admission::members;
 
 /// The members that the commands of one entry may touch together: those of the largest tree.
 const MOST: u64 = MAX_MEMBERS as u64;

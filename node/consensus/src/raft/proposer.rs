@@ -13,8 +13,6 @@
 use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
-use pando_node_host::memory::admission::{Admission, is_memory_short};
-use pando_node_host::memory::capacity::Capacities;
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
@@ -25,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
+use crate::admission::{Admission, Capacities, is_memory_short};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
 use crate::schedules::{self, JobHold};

@@ -30,7 +30,7 @@ use pando_protocol::safe_text::one_line;
 use pando_protocol::trouble::Trouble;
 
 use super::credentials::ViewerCheck;
-use crate::telemetry::{self, Unreadiness};
+use crate::metrics::{self, Unreadiness};
 
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -98,7 +98,7 @@ async fn ready(
         Ok(leader) => leader,
         Err(why) => return not_ready(&why),
     };
-    match telemetry::failed_trees(control).as_slice() {
+    match metrics::failed_trees(control).as_slice() {
         [] => format!("ok: {leader} leads\n").into_response(),
         failed => not_ready_for(&lines_for(&check, &parts, None, failed).await),
     }
@@ -140,10 +140,10 @@ async fn tree_ready(
     let ready = match confirmed(&node_state.node, &freshness.view().await) {
         Ok(_) if is_large(control, &tree) => {
             let control = control.clone();
-            let ready = node_state.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
+            let ready = node_state.scrapes.alone(move || metrics::tree_ready(&control, &tree)).await;
             ready.unwrap_or_else(|busy| Err(node_state.busy(busy).into()))
         }
-        Ok(_) => telemetry::tree_ready(control, &tree),
+        Ok(_) => metrics::tree_ready(control, &tree),
         Err(why) => Err(why.into()),
     };
     match ready {
@@ -166,7 +166,7 @@ async fn metrics(
     {
         return refusal.into_response();
     }
-    let here = telemetry::Here {
+    let here = metrics::Here {
         abilities: node_state.abilities,
         presence: node_state.children.presence(),
         lease: node_state.lease,
@@ -186,14 +186,14 @@ async fn metrics(
                 // The metrics of the node itself matter most when its memory is short.
                 let fits = reports::ensure_memory(&control.cluster(), 8, &here.memory)
                     .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
-                Ok(telemetry::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
+                Ok(metrics::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
             match node_state.scrapes.shared(Vec::new(), scrape).await {
                 Ok(text) => text,
                 Err(busy) => return not_ready(&node_state.busy(busy)),
             }
         }
-        None => telemetry::metrics(None, &here).into(),
+        None => metrics::metrics(None, &here).into(),
     };
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(CONTENT_TYPE, kind)], text).into_response()

@@ -1,7 +1,7 @@
 //! Draws the last hour of some series as SVG. Positions are percentages, so a plot fits any width and its text keeps its size.
 
 use maud::{Markup, html};
-use pando_node_host::trends::{SLOT_MS, SLOTS};
+use pando_node_telemetry::trends::{SLOT_MS, SLOTS};
 use pando_protocol::{human, timestamp};
 
 use super::widgets::{PageTone, number, size};

@@ -1,29 +1,10 @@
-//! How large a state each voter can hold. Every voter holds the whole state, so the leader goes by the smallest.
+//! How large a replicated state fits into the memory of this process.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use pando_protocol::ids::NodeName;
-use pando_supervision::Cluster;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
 
-use super::{Memory, MemoryReading};
+use super::MemoryReading;
 
-/// What a member of a tree is taken to weigh, in bytes.
-pub const MEMBER_BYTES: u64 = 1_500;
-
-/// The parts of a state that requests can make large, in bytes.
-pub fn weight(cluster: &Cluster) -> u64 {
-    // A cron schedule weighs about as much as a member.
-    let members = cluster.members.len() + cluster.timetable.schedules.len();
-    cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES + cluster.spawned.bytes
-}
-
-/// The largest [`weight`] that a voter can hold.
+/// The largest weight of the state, in bytes, that a voter can hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
     /// By its limit alone.
@@ -46,72 +27,8 @@ impl Capacity {
     }
 }
 
-/// What a leader knows of the capacities of all voters and learners. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct Capacities(Arc<KnownCapacities>);
-
-#[derive(Debug)]
-struct KnownCapacities {
-    own: NodeName,
-    memory: Memory,
-    others: Mutex<BTreeMap<NodeName, Capacity>>,
-    needed: Notify,
-}
-
-impl Capacities {
-    /// Nothing is known of other nodes yet.
-    pub fn new(own: NodeName, memory: Memory) -> Self {
-        Self(Arc::new(KnownCapacities { own, memory, others: Mutex::default(), needed: Notify::new() }))
-    }
-
-    /// The node that can hold least. The others are asked again soon after each call.
-    pub fn smallest(&self, cluster: &Cluster) -> (NodeName, Capacity) {
-        self.0.needed.notify_one();
-        let own = Capacity::of(self.0.memory.reading(), weight(cluster));
-        let others = self.others();
-        match others.iter().filter(|(_, other)| other.now < own.now).min_by_key(|(_, other)| other.now) {
-            Some((name, other)) => (name.clone(), other.clone()),
-            None => (self.0.own.clone(), own),
-        }
-    }
-
-    /// Asks the other members for ever: often while the state grows, rarely otherwise. `members` waits until this node leads, and
-    /// gives their names and addresses. `ask` gives nothing for a node that is silent or of the first release.
-    pub async fn keep<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
-    where
-        M: Future<Output = BTreeMap<NodeName, String>>,
-        A: Future<Output = Option<Capacity>>,
-    {
-        loop {
-            let mut members = members().await;
-            members.remove(&self.0.own);
-            self.others().retain(|name, _| members.contains_key(name));
-            let mut answers = FuturesUnordered::new();
-            for (name, address) in members {
-                let answer = ask(name.clone(), address);
-                answers.push(async { (name, answer.await) });
-            }
-            while let Some((name, answer)) = answers.next().await {
-                match answer {
-                    Some(capacity) => _ = self.others().insert(name, capacity),
-                    // It has to hold the state when it is back, but what it used before says nothing about that.
-                    None => _ = self.others().entry(name).and_modify(|known| known.now = known.planned),
-                }
-            }
-            tokio::time::sleep(OFTEN).await;
-            _ = tokio::time::timeout(RARELY, self.0.needed.notified()).await;
-        }
-    }
-
-    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeName, Capacity>> {
-        self.0.others.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// What a voter needs for its program, its connections and the newest part of its log.
 const WITHOUT_STATE: u64 = 64 << 20;
-const OFTEN: Duration = Duration::from_millis(100);
-const RARELY: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
 use pando_node_host::threads::Pool;
-use pando_node_host::traces::{Handling, Traces};
+use pando_node_telemetry::traces::{Handling, Traces};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;

@@ -1,6 +1,6 @@
 //! Desks behind real sockets, with workers that the test plays.
 
-use pando_node_host::traces::Traces;
+use pando_node_telemetry::traces::Traces;
 use pando_protocol::mail::{Headers, Readiness, Word};
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;

@@ -1,7 +1,7 @@
 //! The card with the plots of a mailbox, a member or a node.
 
 use maud::{Markup, html};
-use pando_node_host::trends::{MOST_SERIES, Mark, Metric, SLOT_MS};
+use pando_node_telemetry::trends::{MOST_SERIES, Mark, Metric, SLOT_MS};
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::web::plots::{Plot, TimeAxis, TimeMark, Unit, clock};

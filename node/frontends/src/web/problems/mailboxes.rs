@@ -1,6 +1,6 @@
 //! Finds what is wrong with a mailbox.
 
-use pando_node_host::trends::{Metric, SLOT_MS};
+use pando_node_telemetry::trends::{Metric, SLOT_MS};
 use pando_protocol::human;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::MailboxRow;

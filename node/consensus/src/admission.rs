@@ -1,7 +1,10 @@
 //! Refuses a change before it enters the log if a voter has no memory for it. Afterwards every voter would have to apply it.
 
+mod capacities;
+
 use std::collections::BTreeSet;
 
+use pando_node_host::memory::Capacity;
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::codec;
 use pando_protocol::deploy::PlannedChange;
@@ -16,7 +19,7 @@ use pando_supervision::Cluster;
 use pando_supervision::state::on_demand::SpawnedValues;
 use pando_supervision::tree::revert::spec_to_restore;
 
-use super::capacity::{Capacities, Capacity, MEMBER_BYTES, weight};
+pub use self::capacities::{Capacities, MEMBER_BYTES, weight};
 
 /// Decides on the writes that wait for the next entry. All earlier entries must be applied.
 pub struct Admission<'a> {
@@ -194,11 +197,11 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use pando_node_host::memory::Memory;
     use pando_protocol::spec::{self, Backoff, ChildSpec, MailboxSpec, ProcessSpec, Restart};
     use pando_supervision::{Command, RULES, Stamp, apply};
 
     use super::*;
-    use crate::memory::Memory;
 
     fn write(sequence: u64, change: Change) -> Write {
         Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None }

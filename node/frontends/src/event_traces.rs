@@ -1,16 +1,20 @@
 //! What a voter makes spans of: events as they are applied. All voters follow; the one that leads tells.
 
+mod applies;
+mod letters;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_node_consensus::control::Control;
 use pando_node_host::deadline::until;
-use pando_node_host::traces::applies::Applies;
-use pando_node_host::traces::letters::TracedDeadLetters;
-use pando_node_host::traces::{Span, Traces};
+use pando_node_telemetry::traces::{Span, Traces};
 use pando_supervision::EventKind;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
+
+use self::applies::Applies;
+use self::letters::TracedDeadLetters;
 
 /// Follows what happens in the cluster of this name.
 pub async fn follow(control: Control, traces: Traces, cluster: String) {
@@ -68,34 +72,4 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
 }
 
 #[cfg(test)]
-mod tests {
-    use pando_node_consensus::sessions::fixture::{Plane, simulated};
-    use pando_node_host::traces::fixture::{Kept, names, tree};
-    use pando_protocol::ids::ClientId;
-    use pando_protocol::message::Write;
-    use pando_supervision::Command;
-
-    use super::*;
-
-    #[test]
-    fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
-        simulated(async {
-            let plane = Plane::start();
-            let kept = Kept::default();
-            tokio::spawn(follow(plane.control.clone(), kept.traces(1.0), "c".into()));
-            plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
-            let write =
-                Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
-            plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-            let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
-            plane.control.events.tell(events);
-            tokio::time::sleep(Duration::from_secs(599)).await;
-            assert_eq!(names(&kept.0.lock().unwrap()), []);
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            let spans = kept.0.lock().unwrap().clone();
-            assert_eq!(names(&spans), [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]);
-            let why = spans[2].error.as_deref().unwrap();
-            assert_eq!(why, "ten minutes have passed, and 1 of 1 children are not ready, /t/a first");
-        });
-    }
-}
+mod tests;

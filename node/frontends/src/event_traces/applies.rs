@@ -14,12 +14,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use pando_node_telemetry::traces::{Mark, Span, SpanKind, TraceContext, Value, moment};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::view::{Kind, TreeRow};
 use pando_supervision::cluster::{ProcessPhase, Stage};
 use pando_supervision::{Cluster, Event, EventKind, report};
-
-use super::{Mark, Span, SpanKind, TraceContext, Value, moment};
 
 /// A child that is not ready by then is told of as it is.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -154,12 +153,12 @@ impl TracedApply {
             // An operator or a supervisor took it down: it is waited for no more.
             EventKind::MemberStopped | EventKind::MemberQuarantined => "",
             EventKind::ChildWaiting => {
-                child.marks.push(Mark::of(event));
+                child.marks.push(mark_of(event));
                 return ended;
             }
             _ => return ended,
         };
-        child.marks.push(Mark::of(event));
+        child.marks.push(mark_of(event));
         if let Some(node) = &event.node {
             child.attributes.retain(|(name, _)| *name != "pando.node");
             child.attributes.push(("pando.node", Value::from(node.to_string())));
@@ -227,8 +226,6 @@ impl Child {
     }
 }
 
-impl Mark {
-    fn of(event: &Event) -> Self {
-        Self { at: moment(event.wall), name: event.kind.as_str().to_owned(), text: event.sentence().into_owned() }
-    }
+fn mark_of(event: &Event) -> Mark {
+    Mark { at: moment(event.wall), name: event.kind.as_str().to_owned(), text: event.sentence().into_owned() }
 }

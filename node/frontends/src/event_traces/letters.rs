@@ -2,16 +2,14 @@
 //! which nobody else is left to tell.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use pando_node_telemetry::traces::{Mark, Span, SpanKind, TRACEPARENT, TraceContext, Value, moment};
 use pando_protocol::ids::Path;
 use pando_supervision::Cluster;
 use pando_supervision::mail::{Attempt, DeadLetter};
-use std::sync::Arc;
-
-use super::sending::TRACEPARENT;
-use super::{Mark, Span, SpanKind, TraceContext, Value, moment};
 
 /// The dead letters that are known.
 #[derive(Debug)]

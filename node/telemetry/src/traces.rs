@@ -11,14 +11,12 @@
 //!
 //! Nothing waits for a trace: what the collector does not take in time is dropped.
 
-pub mod applies;
 mod context;
 #[cfg(feature = "traces")]
 mod export;
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
 mod handling;
-pub mod letters;
 mod sending;
 
 use std::sync::Arc;
@@ -28,7 +26,7 @@ use pando_protocol::ids::NodeName;
 
 pub use self::context::{SpanId, TraceContext, TraceId};
 pub use self::handling::Handling;
-pub use self::sending::Sending;
+pub use self::sending::{Sending, TRACEPARENT};
 
 /// Where spans go, or nowhere. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -187,8 +185,8 @@ impl From<u64> for Value {
     }
 }
 
-/// A moment of replicated wall-clock time, in milliseconds since the Unix epoch.
-fn moment(wall: u64) -> SystemTime {
+/// Converts a replicated wall-clock time, in milliseconds since the Unix epoch.
+pub fn moment(wall: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(wall)
 }
 

@@ -7,7 +7,6 @@ mod policies;
 mod services;
 mod strain;
 mod suspects;
-pub mod traces;
 mod troubles;
 mod usage;
 mod work;
