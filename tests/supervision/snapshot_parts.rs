@@ -14,7 +14,6 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, Intensity, MAX_ATTEMPTS, MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_PREFETCH, Restart, Strategy,
 };
 use pando_supervision::cluster::{Body, Cluster, HistoryEntry, Member, Node, Session};
-use pando_supervision::endings::causes::MAX_WHY;
 use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, Mailbox, Message, MessageLabel, Pace, Payer,
     State, StoredReply, Strike, Trouble, Worker, WorkerRun,
@@ -23,6 +22,7 @@ use pando_supervision::parts::{Part, from_parts, parts};
 use pando_supervision::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
 use pando_supervision::state::history::HISTORY_KEPT;
 use pando_supervision::state::intensity::{Crash, Rate, Window};
+use pando_supervision::state::run_end::MAX_WHY;
 use pando_supervision::tree::escalation::EARLIER_KEPT;
 
 /// One of the longest paths that there are.

@@ -1,5 +1,6 @@
 //! The only way to change replicated state.
 
+mod access;
 mod timers;
 
 use std::time::Duration;
@@ -10,7 +11,7 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 
 use crate::backup::restore::drop_abandoned_restore;
-use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
+use crate::command::{Applied, Command, Done, Outcome, Stamp};
 use crate::mail::permission::may_send_from;
 use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
@@ -19,13 +20,13 @@ use crate::tree::dependencies::advance_gates;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollouts::advance_rollouts;
 use crate::tree::specs::SpecOrigin;
-use crate::versions::{RULES_3, RULES_7, RULES_8};
+use crate::versions::RULES_3;
 
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
 
 /// Runs everything that is due at `stamp`, then `command`. Deterministic to the byte. A panic in what is due is caught: the timer
-/// is dropped, with an event of [`EventKind::RulePanicked`].
+/// is dropped, with an event of [`crate::EventKind::RulePanicked`].
 ///
 /// # Panics
 /// Where `command` panics: only by a bug of ours. Whoever calls it keeps a clone, puts that back and answers *internal*, identically on every voter.
@@ -131,26 +132,6 @@ impl Transition<'_> {
             Command::Stand(standing) => Ok(self.note_leadership(standing)),
             Command::NodeKnows { node, session, rules, enforces } => self.node_knows(&node, session, rules, enforces),
         }
-    }
-
-    pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
-        if version > self.cluster.head.rules {
-            self.mail().skip_used_numbers(version);
-            let ends_legacy_mail = version >= RULES_7 && !self.cluster.follows(RULES_7);
-            if ends_legacy_mail {
-                self.mail().close_legacy_cases();
-                self.apply_rulings();
-            }
-            self.cluster.head.rules = version;
-            if ends_legacy_mail {
-                self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
-            }
-            // A restore under older rules has left the pools on every node empty.
-            self.nodes_changed |= version >= RULES_8;
-            self.reindex_drained();
-            self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
-        }
-        Done::Rules(self.cluster.head.rules)
     }
 
     /// Applies a client's change, once: a retry gets the reply that the first one got.

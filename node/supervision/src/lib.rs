@@ -13,9 +13,10 @@
 //! ```text
 //!   apply, report      commands and timers; what people see
 //!   backup             a state without its nodes, and its way into another cluster
+//!   parts, upgrade     the pieces of a snapshot; the switch to newer rules
 //!   nodes              sessions, losses, shutdowns, drains and moves
 //!   endings            the cause of an exit, and what the restart type says
-//!   tree               specs, supervisors, strategies, escalation
+//!   tree               specs, supervisors, strategies, escalation, updates and turns
 //!   placement, mail    a node for each child; a worker for each message
 //!   state              the data, its indexes and the questions about it
 //! ```
@@ -30,7 +31,6 @@
 //! version ([`Command::RaiseRules`]). Until then, [`Command::readable_under`] keeps newer commands out of the log.
 //! `tests/supervision/recorded_logs.rs` replays logs of each version.
 
-mod access;
 pub mod apply;
 pub mod backup;
 pub mod check;
@@ -44,6 +44,7 @@ pub mod probes;
 pub mod report;
 pub mod state;
 pub mod tree;
+mod upgrade;
 mod versions;
 
 pub use apply::{apply, next_deadline};
@@ -51,7 +52,6 @@ pub use cluster::Cluster;
 pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, ReportedLeadership, Stamp};
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
-
 pub use state::cluster;
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.

@@ -12,5 +12,4 @@ pub mod sessions;
 mod shutdown;
 mod stop_after;
 mod suspects;
-mod turns;
 pub(crate) mod unreachable;

@@ -17,4 +17,5 @@ pub(crate) mod stopping;
 pub(crate) mod strategies;
 pub(crate) mod supervisors;
 mod tasks;
+mod turns;
 mod updates;

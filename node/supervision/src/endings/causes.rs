@@ -1,7 +1,5 @@
 //! What an ending was: its class and the evidence for it. See `docs/design.md#endings-and-budgets`.
 
-use std::time::Duration;
-
 use pando_protocol::cause::{
     Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory, ReachedLimit,
 };
@@ -11,11 +9,9 @@ use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::state::cluster::{Cluster, Hold, Run, StopReason};
 use crate::state::history::OVER_MEMORY;
+use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::versions::RULES_4;
-
-/// Most bytes that are kept of why something could not be started or how a node was lost.
-pub const MAX_WHY: usize = 512;
 
 /// Why a run is over.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
@@ -182,21 +178,4 @@ pub(crate) fn action_for(cause: &Cause, spec: &ProcessSpec) -> Option<ExitAction
         (None, None) => return None,
     };
     rule_for(&how, spec).filter(|action| *action != ExitAction::Ignore)
-}
-
-/// Why a run is over.
-pub(crate) enum RunEnd {
-    /// Its runner reported the exit.
-    Exited {
-        /// How it ended.
-        exit: Exit,
-        /// The hands that a worker had started and not settled.
-        started: Vec<u64>,
-    },
-    /// Its runner promised that it never started and never will.
-    NeverStarted,
-    /// It was stopped with its node, which proves that later. The child is not placed again before `brake` from now.
-    Stopped { brake: Duration },
-    /// Its session is over. The child is not placed again before `brake` from now.
-    Lost { how: String, brake: Duration },
 }

@@ -8,7 +8,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
-use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
+use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::placement::drained::{keeps_way_back, temporary_ways_back};
@@ -21,6 +21,7 @@ use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
 use crate::state::intensity::{Budget, Crash, delay, dice};
 use crate::state::queries::{is_drained, is_held_or_removed, is_temporary};
+use crate::state::run_end::RunEnd;
 use crate::state::text::{budget, crashes_in, human, when};
 use crate::state::transition::Transition;
 use crate::tree::dependencies::excuse;

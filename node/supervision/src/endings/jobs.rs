@@ -7,15 +7,14 @@ use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::timestamp;
 
-use crate::endings::causes::RunEnd;
 use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
 use crate::placement::choice::fits_elsewhere_alone;
 use crate::state::cluster::{DownReason, Occasion, Process, Run, Stage, StopReason};
-use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
 use crate::state::groups::is_taken_down;
 use crate::state::intensity::{delay, dice};
 use crate::state::queries::is_held_or_removed;
+use crate::state::run_end::RunEnd;
 use crate::state::text::{human, when};
 use crate::state::transition::Transition;
 use crate::tree::jobs::has_new_work;
@@ -159,13 +158,6 @@ impl Transition<'_> {
         self.note(path, cause, false, PAYER.into(), decision);
         self.release_place(path);
         self.start_process(path, after);
-    }
-
-    /// Makes a job a problem until a run succeeds. `time` is the time of its schedule for which it ran.
-    pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
-        let job = self.job(path);
-        (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
-        self.report(path, None, EventFacts::JobFailed { time, cause: message.into() });
     }
 }
 

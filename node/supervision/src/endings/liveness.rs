@@ -6,10 +6,10 @@
 use pando_protocol::ids::{ChildId, Path};
 
 use crate::command::EventKind;
-use crate::endings::causes::MAX_WHY;
 use crate::state::cluster::{Cluster, DownReason, FailingCheck, PoolRecovery, ProcessPhase, Run, Stage};
 use crate::state::event_facts::EventFacts;
 use crate::state::queries::is_to_run;
+use crate::state::run_end::MAX_WHY;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
 use crate::tree::rollouts::note_passed_check;

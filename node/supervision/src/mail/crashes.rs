@@ -18,8 +18,8 @@ use pando_protocol::mail::AttemptEnd;
 
 use super::context::Mail;
 use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
-use crate::endings::causes::RunEnd;
 use crate::state::cluster::{Run, StopReason};
+use crate::state::run_end::RunEnd;
 
 /// A run that lasts this long without messages shows that the worker does not die by itself.
 pub(super) const QUIET_FOR: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Ending, LocalRestart};
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
-use crate::endings::causes::{MAX_WHY, RunEnd, cause_of, rule_for};
+use crate::endings::causes::{cause_of, rule_for};
 use crate::nodes::sessions::run_of;
 use crate::placement::choice::can_return;
 use crate::state::cluster::{Cluster, CutOffCopy, FailingCheck, HistoryEntry, ProcessPhase, Run, RunOutage, Stage};
@@ -24,6 +24,7 @@ use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
 use crate::state::history::{chain, history_entry};
 use crate::state::queries::{free, is_drained};
+use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::state::transition::Transition;
 

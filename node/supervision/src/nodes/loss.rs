@@ -9,13 +9,13 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
-use crate::endings::causes::{MAX_WHY, RunEnd};
 use crate::nodes::cut_off::cut_off_copy;
 use crate::placement::brake::{brakes, further_brakes};
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::gates::GateStage;
 use crate::state::queries::is_temporary;
+use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::steps::children_per_step;
 use crate::state::text::{clipped, first_few};
 use crate::state::transition::Transition;

@@ -10,10 +10,10 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Enforcement;
 
 use crate::command::{Done, EventKind, Outcome};
-use crate::endings::causes::RunEnd;
 use crate::nodes::loss::is_ending;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
 use crate::state::queries::{is_drained, is_temporary};
+use crate::state::run_end::RunEnd;
 use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_6;

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::endings::causes::RunEnd;
 use crate::nodes::loss::LEASE_EXPIRED;
 use crate::placement::brake::further_brakes;
 use crate::state::cluster::{Cluster, Run};
+use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.

@@ -2,10 +2,7 @@
 //!
 //! The rules cannot tell a renamed child from a new one. Without this order, a rename would run two copies.
 
-use std::sync::Arc;
-
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{ChildSpec, Pool, ProcessSpec, Work};
 
 use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
 use crate::state::index::Sought;
@@ -54,29 +51,5 @@ impl Cluster {
             (!self.index.removed.is_empty() && upwards(path).any(is_postponed)).then(|| Path::root(&path.tree()))?;
         let outermost = within(&self.index.removed, &root).next().cloned();
         std::iter::successors(outermost, |removed| self.peek_child(removed, Sought::LastUp)).last()
-    }
-
-    /// The entry of a child in the spec that was applied last. The workers of a pool have none.
-    pub(crate) fn child_spec(&self, path: &Path) -> Option<&ChildSpec> {
-        let siblings = match self.child_spec(&path.parent()?).map(|parent| &parent.work) {
-            Some(Work::Supervisor(parent)) => &parent.children,
-            None if path.depth() == 2 => &self.trees.get(&path.tree())?.root.children,
-            Some(Work::Process(_) | Work::Pool(_)) | None => return None,
-        };
-        // The position usually matches the spec, which spares the search.
-        let position = self.supervisor(&path.parent()?).and_then(|parent| parent.children.position(path.name()));
-        position
-            .and_then(|at| siblings.get(at))
-            .into_iter()
-            .chain(siblings)
-            .find(|child| child.id.as_str() == path.name())
-    }
-
-    /// What the spec that was applied last says about a process, a pool or a worker.
-    pub fn wanted_spec(&self, path: &Path) -> Option<&Arc<ProcessSpec>> {
-        match &self.child_spec(path).or_else(|| self.child_spec(&path.parent()?))?.work {
-            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some(process),
-            Work::Supervisor(_) => None,
-        }
     }
 }

@@ -56,6 +56,13 @@ impl Transition<'_> {
         }
     }
 
+    /// Makes a job a problem until a run succeeds. `time` is the time of its schedule for which it ran.
+    pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
+        let job = self.job(path);
+        (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
+        self.report(path, None, EventFacts::JobFailed { time, cause: message.into() });
+    }
+
     fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
         self.job(path).occasion = Some(Occasion { time, failures: 0 });
         self.member(path).forget_failures();

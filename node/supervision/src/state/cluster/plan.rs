@@ -1,4 +1,4 @@
-//! What is planned for a run that still serves. `nodes/turns.rs` has the rules.
+//! What is planned for a run that still serves. `tree/turns.rs` has the rules.
 
 use pando_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};

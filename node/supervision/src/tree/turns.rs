@@ -11,12 +11,12 @@ use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
-use crate::endings::causes::MAX_WHY;
 use crate::placement::balance::may_move_alone;
 use crate::placement::fit::takes;
 use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
 use crate::state::groups::is_taken_down_with;
 use crate::state::queries::{goes_on, is_drained};
+use crate::state::run_end::MAX_WHY;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::within;
 use crate::state::text::clipped;

@@ -1,0 +1,28 @@
+//! Raises the version of the rules that a state follows.
+
+use crate::command::{Done, EventKind};
+use crate::state::transition::Transition;
+use crate::versions::{RULES_7, RULES_8};
+
+impl Transition<'_> {
+    /// Switches to a newer version, and converts what the older rules have left.
+    pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
+        if version > self.cluster.head.rules {
+            self.mail().skip_used_numbers(version);
+            let ends_legacy_mail = version >= RULES_7 && !self.cluster.follows(RULES_7);
+            if ends_legacy_mail {
+                self.mail().close_legacy_cases();
+                self.apply_rulings();
+            }
+            self.cluster.head.rules = version;
+            if ends_legacy_mail {
+                self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
+            }
+            // A restore under older rules has left the pools on every node empty.
+            self.nodes_changed |= version >= RULES_8;
+            self.reindex_drained();
+            self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
+        }
+        Done::Rules(self.cluster.head.rules)
+    }
+}
