@@ -33,7 +33,7 @@ pub fn is_stopped_for_it(cluster: &Cluster, path: &str) -> bool {
 
 /// Whether a server still waits for its turn.
 pub fn is_under_way(cluster: &Cluster) -> bool {
-    !cluster.rollouts.scopes.is_empty()
+    !cluster.rollouts.scopes().is_empty()
         || servers(cluster).any(|path| cluster.run(path).is_some_and(|run| run.plan.is_some()))
 }
 

@@ -52,8 +52,8 @@ const DAMAGES: &[Damage] = &[
         node(cluster).drained = true;
         member(cluster, "/t/p/1").restart = Restart::Temporary;
     }),
-    ("what waits stands in the queue", |cluster| cluster.pending.clear()),
-    ("queue and timers name only what waits", |cluster| _ = cluster.pending.insert((9, path("/t/p/0")))),
+    ("what waits stands in the queue", |cluster| cluster.placement = Default::default()),
+    ("queue and timers name only what waits", |cluster| cluster.placement.insert(9, path("/t/p/0"))),
     ("no more than three unpaid endings", |cluster| member(cluster, "/t/p/0").unpaid = 4),
     ("incarnations are given once", |cluster| run(cluster).incarnation.0 = 1),
     ("incarnations of a path grow", |cluster| run(cluster).incarnation.0 = 0),

@@ -1,24 +1,23 @@
 //! The only way to change replicated state.
 
 mod access;
+mod follow_ups;
 mod timers;
+mod wakeups;
 
-use std::time::Duration;
-
-use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, Changed, Difference, MailChanged, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 
+pub use self::wakeups::next_deadline;
 use crate::backup::restore::drop_abandoned_restore;
 use crate::command::{Applied, Command, Done, Outcome, Stamp};
 use crate::mail::permission::may_send_from;
-use crate::state::clients::{earlier_reply, remember};
+use crate::state::agenda::FollowUp;
+use crate::state::clients::earlier_reply;
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
-use crate::tree::dependencies::advance_gates;
 use crate::tree::revert::{PoolSizes, revert};
-use crate::tree::rollouts::advance_rollouts;
 use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_3;
 
@@ -39,66 +38,13 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Transition::new(cluster, stamp.wall);
     let outcome = change.command(command);
-    change.settle();
-    events.extend(change.events);
+    change.work_off_agenda();
+    events.extend(change.into_events());
     drop_abandoned_restore(cluster);
     Applied { outcome, events }
 }
 
-/// When something happens by itself next, in cluster time; `None` while nothing will. A tick is due then.
-pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
-    let first = |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().map(|(at, _)| *at);
-    let departure = cluster.departures.first().map(|_| cluster.head.now);
-    let cooldown = cluster.cooldown.as_ref().filter(|cooldown| cooldown.skipped).map(|cooldown| cooldown.until);
-    [
-        first(&cluster.timers),
-        first(&cluster.mail_timers),
-        first(&cluster.rollouts.timers),
-        first(&cluster.gates.timers),
-        first(&cluster.tasks.timers),
-        first(&cluster.index.turns.timers),
-        cluster.queue_resumes,
-        departure,
-        cooldown,
-    ]
-    .into_iter()
-    .flatten()
-    .min()
-}
-
 impl Transition<'_> {
-    /// Lets all follow that follows from what was done: places for who waits, the next step of each group, and messages for
-    /// workers.
-    pub(crate) fn settle(&mut self) {
-        self.begin_step();
-        loop {
-            self.follow_nodes();
-            self.start_postponed();
-            self.place_waiting();
-            if let Some(path) = self.unsettled.pop_last() {
-                self.restart_next_unhealthy(&path);
-                self.advance_groups(&path);
-                self.to_turn.insert(path);
-            } else if !self.to_turn.is_empty() {
-                self.advance_turns();
-            } else if self.to_pace.is_empty() {
-                break;
-            } else {
-                let changed = std::mem::take(&mut self.to_pace);
-                advance_rollouts(self, &changed);
-                advance_gates(self, &changed);
-            }
-        }
-        self.announce_waiting();
-        self.begin_step();
-        self.mail().settle_mail();
-        self.apply_rulings(); // Only older rules have any, and these charge no budget.
-        self.update_index();
-        if cfg!(probes) {
-            assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
-        }
-    }
-
     fn command(&mut self, command: Command) -> Outcome {
         match command {
             Command::Tick => Ok(Done::Ticked),
@@ -126,7 +72,7 @@ impl Transition<'_> {
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
             Command::Identify(id) => {
-                self.cluster.head.cluster_id.get_or_insert(id);
+                self.cluster.records().head.cluster_id.get_or_insert(id);
                 Ok(Done::Ticked)
             }
             Command::Stand(standing) => Ok(self.note_leadership(standing)),
@@ -137,11 +83,11 @@ impl Transition<'_> {
     /// Applies a client's change, once: a retry gets the reply that the first one got.
     fn write_once(&mut self, write: Write) -> Outcome {
         let Write { client, sequence, lowest_unanswered, change, by } = write;
-        if let Some(reply) = earlier_reply(self.cluster, client, sequence) {
+        if let Some(reply) = earlier_reply(&self.cluster, client, sequence) {
             return reply;
         }
         let outcome = self.request_by(change, by).map(|changed| Done::Changed(within_bounds(changed)));
-        remember(self.cluster, client, sequence, lowest_unanswered, &outcome);
+        self.cluster.remember_reply(client, sequence, lowest_unanswered, &outcome);
         outcome
     }
 
@@ -150,7 +96,7 @@ impl Transition<'_> {
         if let Change::SendWith(sending) = &request
             && let Some((node, child)) = &sending.child
         {
-            may_send_from(self.cluster, node, child, &sending.to)?;
+            may_send_from(&self.cluster, node, child, &sending.to)?;
         }
         // Messages move into the state, because copies would cost time and memory.
         let messages = request.sending_mut().map(|(_, messages)| std::mem::take(messages)).unwrap_or_default();
@@ -185,30 +131,11 @@ impl Transition<'_> {
             Operation::DeleteStates { from, keys } => moved(self.mail().delete_states(from, keys)?),
             Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),
         };
-        self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.
+        // After any change to trees or nodes, waiting children may need fewer slots, or more children may have to move.
+        if mail.is_none() {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         Ok(Changed { differences, event: self.cluster.last_event(), mail })
-    }
-
-    /// Places every child that may be placed now: those that began to wait, and all that wait where room was freed.
-    pub fn place_waiting(&mut self) {
-        let nothing_waits = self.to_place.is_empty() && self.to_gather.is_empty() && self.cluster.apart.is_empty();
-        if nothing_waits && !self.room_changed {
-            return; // As after nearly every message.
-        }
-        loop {
-            self.without_room.clear();
-            self.place_newcomers();
-            self.gather_colocated();
-            // A group that finds that one of its places is missing gives up the others, and so frees room.
-            if !std::mem::take(&mut self.room_changed) {
-                return;
-            }
-            self.without_room.clear();
-            if self.offer_room() {
-                self.drain_into_free_room();
-                self.take_due_turns();
-            }
-        }
     }
 }
 

@@ -23,7 +23,7 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     // No client would wait for a restored task, and it must not run a second time.
     change.cluster.tasks.of.clone().keys().for_each(|root| change.abandon_task(root));
     change.dismiss_all_nodes();
-    change.settle();
+    change.work_off_agenda();
     (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
     (cluster.head.reply_bytes, cluster.head.standing, cluster.head.cluster_id) = Default::default();
     cluster

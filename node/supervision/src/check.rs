@@ -28,3 +28,13 @@ pub fn waiting_reasons(cluster: &Cluster) -> impl FnMut(&Path, &Member) -> Optio
     let mut known = WaitReasons::default();
     move |path, member| waiting(cluster, path, member, &mut known)
 }
+
+/// The state after the rules have reviewed every tree, node, member and mailbox. If no rule has forgotten its follow-up
+/// work, this changes nothing in a state that is at rest.
+pub fn after_reviewing_everything(cluster: &Cluster) -> Cluster {
+    let mut reviewed = cluster.clone();
+    let mut change = Transition::new(&mut reviewed, 0);
+    change.review_everything();
+    change.work_off_agenda();
+    reviewed
+}

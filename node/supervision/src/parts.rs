@@ -124,8 +124,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         tasks,
         members,
         nodes,
-        pending,
-        apart,
+        placement,
         timers,
         events,
         tokens,
@@ -136,16 +135,14 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         mail,
         mail_timers: _,
         timetable,
-        queue_resumes,
         departures,
-        cooldown,
         index: _,
     } = cluster.clone();
     std::iter::once(Part::Head(head))
         .chain(trees.into_iter().map(|(name, spec)| Part::Tree(name, spec)))
         .chain(members.into_iter().flat_map(|(path, member)| member_parts(path, &member)))
         .chain(nodes.into_iter().flat_map(|(name, node)| node_parts(name, &node)))
-        .chain(pending.into_iter().map(|(order, path)| Part::Pending(order, path)))
+        .chain(placement.waiting().clone().into_iter().map(|(order, path)| Part::Pending(order, path)))
         .chain(timers.into_iter().map(|(at, path)| Part::Timer(at, path)))
         .chain(events.values().cloned().collect::<Vec<_>>().into_iter().map(Part::Event))
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
@@ -153,16 +150,18 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(timetable.schedules.into_iter().map(|(id, schedule)| Part::Schedule(id, schedule)))
         .chain(tokens.into_iter().map(|(hash, token)| Part::Token(hash, token)))
         .chain(spec_history.into_iter().flat_map(|(_, all)| all).map(Part::KeptSpec))
-        .chain(rollouts.scopes.into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
-        .chain(rollouts.processes.into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
-        .chain(gates.gates.into_iter().map(|(at, gate)| Part::Gate(at, gate)))
-        .chain(gates.waiting.into_iter().map(|(child, (not_before, gate))| Part::Gated(child, not_before, gate)))
+        .chain(rollouts.scopes().clone().into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
+        .chain(rollouts.processes().clone().into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
+        .chain(gates.gates().clone().into_iter().map(|(at, gate)| Part::Gate(at, gate)))
+        .chain(
+            gates.waiting().clone().into_iter().map(|(child, (not_before, gate))| Part::Gated(child, not_before, gate)),
+        )
         .chain(spawned.of.into_iter().map(|(child, values)| Part::Spawned(child, values)))
         .chain(tasks.of.into_iter().map(|(root, deadline)| Part::Task(root, deadline)))
-        .chain(apart.into_iter().map(Part::Apart))
-        .chain(queue_resumes.map(Part::QueueResumes))
+        .chain(placement.apart().clone().into_iter().map(Part::Apart))
+        .chain(placement.paused_until().map(Part::QueueResumes))
         .chain(departures.into_iter().map(Part::Departure))
-        .chain(cooldown.map(Part::Cooldown))
+        .chain(placement.retry().cloned().map(Part::Cooldown))
 }
 
 /// The state of these pieces.
@@ -203,7 +202,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
                 cluster.members.insert(path, member);
             }
             Part::Node(name, node) => _ = cluster.nodes.insert(name, node),
-            Part::Pending(order, path) => _ = cluster.pending.insert((order, path)),
+            Part::Pending(order, path) => cluster.placement.insert(order, path),
             Part::Timer(at, path) => _ = cluster.timers.insert((at, path)),
             Part::Event(event) => cluster.events.push(event),
             Part::Client(id, record) => {
@@ -268,10 +267,10 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Gated(child, not_before, gate) => cluster.gates.join(child, not_before, gate),
             Part::Spawned(child, values) => cluster.spawned.insert(child, values),
             Part::Task(root, deadline) => cluster.tasks.set(root, deadline),
-            Part::Apart(path) => _ = cluster.apart.insert(path),
-            Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
+            Part::Apart(path) => cluster.placement.note_apart(path),
+            Part::QueueResumes(at) => cluster.placement.pause(at),
             Part::Departure(departure) => cluster.departures.push(departure),
-            Part::Cooldown(cooldown) => cluster.cooldown = Some(cooldown),
+            Part::Cooldown(cooldown) => cluster.placement.load_retry(cooldown),
         }
     }
     Ok(cluster)

@@ -1,6 +1,8 @@
 //! The replicated state, its indexes, and the questions that several subjects ask about it.
 
 mod abilities;
+pub(crate) mod agenda;
+mod changes;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod colocated;
@@ -17,6 +19,7 @@ pub(crate) mod mailbox;
 pub mod nearest;
 pub mod numbered;
 pub mod on_demand;
+pub mod placement_queue;
 pub(crate) mod policies;
 pub(crate) mod ports;
 pub(crate) mod queries;
@@ -26,6 +29,7 @@ pub mod rollouts;
 pub mod run_end;
 pub mod schedules;
 pub(crate) mod sharing;
+pub(crate) mod spec_change;
 pub mod spec_history;
 pub(crate) mod steps;
 pub(crate) mod subtree;
@@ -34,3 +38,4 @@ pub(crate) mod text;
 pub mod transition;
 pub(crate) mod turns;
 mod wanted_specs;
+pub(crate) mod working_state;

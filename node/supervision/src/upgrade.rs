@@ -14,12 +14,14 @@ impl Transition<'_> {
                 self.mail().close_legacy_cases();
                 self.apply_rulings();
             }
-            self.cluster.head.rules = version;
+            self.cluster.records().head.rules = version;
             if ends_legacy_mail {
                 self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
             }
-            // A restore under older rules has left the pools on every node empty.
-            self.nodes_changed |= version >= RULES_8;
+            // Older rules may have left work undone, such as the pools on every node after a restore.
+            if version >= RULES_8 {
+                self.review_everything();
+            }
             self.reindex_drained();
             self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
         }

@@ -242,7 +242,7 @@ fn a_child_runs_only_below_supervisors_that_are_not_down(cluster: &Cluster) -> R
 }
 
 fn no_child_is_pending_while_a_node_fits_it(cluster: &Cluster) -> Result<(), Broken> {
-    for (_, path) in &cluster.pending {
+    for (_, path) in cluster.placement.waiting() {
         let Some(pending) = cluster.pending_at(path).filter(|_| cluster.process(path).is_some()) else { continue };
         if pending.not_before <= cluster.head.now
             && let Ok((node, _)) = choose(cluster.into(), path)
@@ -275,7 +275,7 @@ fn nothing_stays_on_a_drained_node_that_could_leave(cluster: &Cluster) -> Result
 fn what_waits_stands_in_the_queue_or_has_a_timer(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in &cluster.members {
         if let Some(pending) = cluster.pending_at(path) {
-            if !cluster.pending.contains(&(pending.order, path.clone())) {
+            if !cluster.placement.waiting().contains(&(pending.order, path.clone())) {
                 return Err(format!("{path} waits and is not in the queue"));
             }
             let has_timer = cluster.timers.contains(&(pending.not_before, path.clone()));
@@ -301,7 +301,7 @@ fn what_waits_stands_in_the_queue_or_has_a_timer(cluster: &Cluster) -> Result<()
 }
 
 fn queue_and_timers_name_only_what_waits(cluster: &Cluster) -> Result<(), Broken> {
-    for (order, path) in &cluster.pending {
+    for (order, path) in cluster.placement.waiting() {
         match cluster.pending_at(path) {
             Some(pending) if pending.order == *order => {}
             _ => return Err(format!("{path} stands in the queue and does not wait")),

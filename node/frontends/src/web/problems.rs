@@ -203,7 +203,7 @@ fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
 
 fn of_update(cluster: &Cluster, row: &TreeRow) -> Option<ClusterProblem> {
     let (path, progress) = (&row.path, row.waiting.as_ref()?);
-    let rollout = cluster.rollouts.scopes.get(path)?;
+    let rollout = cluster.rollouts.scopes().get(path)?;
     let address = PageAddress::at("tree", path);
     Some(match &rollout.halted {
         None => ClusterProblem::new(PageTone::Quiet, "updating", format!("{path} is being updated"), address)

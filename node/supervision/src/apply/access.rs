@@ -25,7 +25,7 @@ impl Transition<'_> {
     /// Applies a change, and names its author in the events that it causes directly.
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
         let by = by.filter(|_| self.cluster.follows(RULES_5));
-        let is_routine = is_routine(self.cluster, &change);
+        let is_routine = is_routine(&self.cluster, &change);
         // These changes may cause their own event only when they are complete. By then their author is forgotten.
         let slow = match change.operation() {
             _ if by.is_none() => None,
@@ -39,31 +39,29 @@ impl Transition<'_> {
             }
             _ => None,
         };
-        let first = self.events.len();
+        let first = self.events().len();
         let changed = self.request(change)?;
         self.note_operator(first, by.as_ref());
         let Some(by) = by else { return Ok(changed) };
         if let Some((path, text)) = slow
-            && !self.events[first..].iter().any(|event| event.path.as_ref() == Some(&path))
+            && !self.events()[first..].iter().any(|event| event.path.as_ref() == Some(&path))
         {
             self.event(EventKind::RemovalRequested, Some(&path), None, text);
         }
         let has_classes = self.cluster.follows(RULES_7);
-        for event in &mut self.events[first..] {
+        self.edit_events(first, |event| {
             // One request can start thousands of supervisors, or end thousands of spawned children.
             let is_effect = matches!(event.kind, EventKind::SupervisorStarted | EventKind::ChildGone);
-            (event.by, event.is_routine) = (Some(by.clone()), has_classes && (is_routine || is_effect));
-            if let Some(kept) = self.cluster.events.get_mut(event.number) {
-                (kept.by, kept.is_routine) = (Some(by.clone()), event.is_routine);
-            }
-        }
+            event.by = Some(by.clone());
+            event.is_routine = has_classes && (is_routine || is_effect);
+        });
         Ok(Changed { event: self.cluster.last_event(), ..changed })
     }
 
     /// Remembers who has stopped or restarted a member, if the events from `first` on say that somebody has.
     fn note_operator(&mut self, first: usize, by: Option<&Arc<str>>) {
         use EventKind::{MemberQuarantined, MemberRestarted, MemberStopped};
-        let event = self.events[first..]
+        let event = self.events()[first..]
             .iter()
             .find(|event| matches!(event.kind, MemberStopped | MemberQuarantined | MemberRestarted));
         if let Some(path) = event.and_then(|event| event.path.clone())
@@ -82,12 +80,12 @@ impl Transition<'_> {
                     let why = format!("a token is valid for 1 to {MAX_TOKEN_DAYS} days, not for {days}");
                     return Err(Rejection::BadRequest(why));
                 }
-                let expires = self.wall.saturating_add(u64::from(days) * DAY_MS);
-                self.create_token(hash, TokenRow { name, role, path, created: self.wall, expires })?;
+                let expires = self.wall().saturating_add(u64::from(days) * DAY_MS);
+                self.create_token(hash, TokenRow { name, role, path, created: self.wall(), expires })?;
             }
             TokenChange::Revoke(name) => {
                 let hash = self.token_named(&name).ok_or_else(|| TokenRefusal::Missing(name.clone()))?;
-                self.cluster.tokens.remove(&hash);
+                self.cluster.records().tokens.remove(&hash);
                 self.event(EventKind::TokenRevoked, None, None, format!("token {name} was revoked"));
             }
             TokenChange::RevokeCertificates { name, now } => self.revoke_certificates(name, now)?,
@@ -96,8 +94,9 @@ impl Transition<'_> {
     }
 
     fn revoke_certificates(&mut self, name: NodeName, now: u64) -> Result<(), Rejection> {
-        let revoked = &mut self.cluster.head.revoked;
-        if now > self.wall.saturating_add(DAY_MS) {
+        let wall = self.wall();
+        let revoked = &mut self.cluster.records().head.revoked;
+        if now > wall.saturating_add(DAY_MS) {
             let why = "your clock is more than a day ahead of the leader's, so later certificates would be refused too: \
                        correct the clock that is wrong";
             return Err(Rejection::BadRequest(why.into()));
@@ -107,7 +106,7 @@ impl Transition<'_> {
             return Err(Rejection::TooMany { what, limit: MAX_REVOCATIONS as u64 });
         }
         let until = revoked.entry(name.clone()).or_default();
-        *until = now.max(self.wall).max(*until);
+        *until = now.max(wall).max(*until);
         self.report_about_cluster(EventFacts::CertificatesRevoked { name });
         Ok(())
     }
@@ -117,7 +116,9 @@ impl Transition<'_> {
             return Err(TokenRefusal::Exists(other.name.clone()).into());
         }
         match self.token_named(&token.name) {
-            Some(old) if self.cluster.tokens[&old].expires <= self.wall => _ = self.cluster.tokens.remove(&old),
+            Some(old) if self.cluster.tokens[&old].expires <= self.wall() => {
+                _ = self.cluster.records().tokens.remove(&old)
+            }
             Some(_) => return Err(TokenRefusal::Exists(token.name).into()),
             None if self.cluster.tokens.len() >= MAX_TOKENS => {
                 let what = "there are too many tokens, so revoke those that are expired or unused".into();
@@ -128,7 +129,7 @@ impl Transition<'_> {
         let within = token.path.as_ref().map(|path| format!(" for {path}")).unwrap_or_default();
         let text = format!("token {} was created with the role {}{within}", token.name, Role::from(token.role));
         self.event(EventKind::TokenCreated, None, None, text);
-        self.cluster.tokens.insert(hash, Arc::new(token));
+        self.cluster.records().tokens.insert(hash, Arc::new(token));
         Ok(())
     }
 

@@ -7,70 +7,76 @@
 //! drops the same timer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
+use super::wakeups::{self, Wakeup};
 use crate::command::{Event, EventKind};
-use crate::state::clients::{forget_silent_clients, silent_client};
-use crate::state::cluster::{Body, Cluster, Supervisor, SupervisorPhase};
+use crate::state::agenda::FollowUp;
+use crate::state::clients::silent_client;
+use crate::state::cluster::{Cluster, Supervisor, SupervisorPhase};
 use crate::state::deferred::Departure;
 use crate::state::steps::CHILD;
+use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
+use crate::state::working_state::WorkingState;
 
 /// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
-    let resumes = cluster.queue_resumes.take_if(|at| *at <= cluster.head.now).is_some();
-    let cooled = cluster.cooldown.take_if(|cooldown| cooldown.until <= cluster.head.now);
-    let resumes = resumes || cooled.is_some_and(|cooldown| cooldown.skipped);
-    if !resumes && first_timer(cluster).is_none() && silent_client(cluster).is_none() {
+    // This comes before the attempt, so that an offer of slots that panics is not made again.
+    let placement_wakes = cluster.placement.wake(cluster.head.now);
+    if !placement_wakes && first_due(cluster).is_none() && silent_client(cluster).is_none() {
         return Vec::new();
     }
     let all = |change: &mut Transition<'_>| {
-        change.room_changed = resumes;
+        if placement_wakes {
+            Wakeup::Placement.run(change);
+        }
         while !change.is_step_over()
-            && let Some(timer) = first_timer(change.cluster)
+            && let Some((at, timer)) = first_due(&change.cluster)
         {
-            timer.stop(change.cluster);
+            timer.stop(at, &mut change.cluster);
             timer.run(change);
         }
-        change.settle();
-        forget_silent_clients(change.cluster);
+        change.work_off_agenda();
+        change.cluster.forget_silent_clients();
     };
     attempt(cluster, wall, all).unwrap_or_else(|| one_by_one(cluster, wall))
 }
 
 fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     let mut events = Vec::new();
-    while let Some(timer) = first_timer(cluster) {
-        timer.stop(cluster);
+    while let Some((at, timer)) = first_due(cluster) {
+        timer.stop(at, &mut Transition::new(cluster, wall).cluster);
         let attempted = attempt(cluster, wall, |change| {
             timer.run(change);
-            change.settle();
+            change.work_off_agenda();
         });
         events.extend(attempted.unwrap_or_else(|| give_up(cluster, wall, &timer)));
     }
     // Where forgetting panics, clients stay known.
     let forgotten = attempt(cluster, wall, |change| {
-        forget_silent_clients(change.cluster);
+        change.cluster.forget_silent_clients();
     });
     events.extend(forgotten.unwrap_or_default());
     events
 }
 
-fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
+fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        DueTimer::Member(_, path)
-        | DueTimer::Mailbox(_, path)
-        | DueTimer::Pace(path)
-        | DueTimer::Task(path)
-        | DueTimer::Rest(path) => path,
-        DueTimer::Departure(Departure { node, .. }) => {
+        Wakeup::Placement => return Vec::new(),
+        Wakeup::Member(path)
+        | Wakeup::Task(path)
+        | Wakeup::Turn(path)
+        | Wakeup::Update(path)
+        | Wakeup::Dependency(path)
+        | Wakeup::Mailbox(path) => path,
+        Wakeup::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
-            return change.events;
+            return change.into_events();
         }
     };
     // What the panic said may differ from build to build, and the state must not.
@@ -80,7 +86,7 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
     change.event(EventKind::RulePanicked, Some(path), None, text);
     change.reindex(path);
     change.update_index();
-    change.events
+    change.into_events()
 }
 
 /// What `step` made happen. `None`: it panicked, and the state is as before.
@@ -90,91 +96,66 @@ fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Transition<'
     let attempted = catch_unwind(AssertUnwindSafe(|| {
         let mut change = Transition::new(cluster, wall);
         step(&mut change);
-        change.events
+        change.into_events()
     }));
     attempted.map_err(|_| *cluster = kept).ok()
 }
 
-/// What is due.
-enum DueTimer {
-    /// A delay of a member is over.
-    Member(Duration, Path),
-    /// The rolling update or the gate of a member.
-    Pace(Path),
-    /// A pool may take its next turn.
-    Rest(Path),
-    /// The client of a task is gone.
-    Task(Path),
-    /// Something of a mailbox.
-    Mailbox(Duration, Path),
-    /// The next step of a session that ends.
-    Departure(Departure),
-}
-
-impl DueTimer {
-    fn stop(&self, cluster: &mut Cluster) {
+impl Wakeup {
+    /// Removes the timer that is due `at`.
+    fn stop(&self, at: Duration, cluster: &mut WorkingState<'_>) {
+        let records = cluster.records();
         match self {
-            Self::Member(at, path) => _ = cluster.timers.remove(&(*at, path.clone())),
-            Self::Mailbox(at, path) => _ = cluster.mail_timers.remove(&(*at, path.clone())),
-            Self::Pace(path) => {
-                cluster.rollouts.set_timer(path, None);
-                cluster.gates.stop_timer(path);
+            Self::Placement => _ = records.placement.wake(at),
+            Self::Member(path) => _ = records.timers.remove(&(at, path.clone())),
+            Self::Departure(_) => _ = records.departures.remove(0),
+            Self::Task(root) => records.tasks.remove(root),
+            Self::Turn(pool) => cluster.end_rest(pool),
+            // One step serves both, and sets both timers again.
+            Self::Update(path) | Self::Dependency(path) => {
+                records.rollouts.set_timer(path, None);
+                records.gates.stop_timer(path);
             }
-            Self::Task(root) => cluster.tasks.remove(root),
-            Self::Rest(pool) => {
-                cluster.index.turns.set_rest(pool, None);
-                if let Some(Body::Supervisor(pool)) =
-                    cluster.members.get_mut(pool).map(|at| &mut Arc::make_mut(at).body)
-                {
-                    pool.rests_until = None;
-                }
-            }
-            Self::Departure(_) => _ = cluster.departures.remove(0),
+            Self::Mailbox(path) => _ = records.mail_timers.remove(&(at, path.clone())),
         }
     }
 
     fn run(&self, change: &mut Transition<'_>) {
         match self {
-            Self::Task(root) => change.abandon_task(root),
-            Self::Rest(pool) => {
-                change.work += CHILD;
-                change.to_turn.insert(pool.clone());
-                // Its update may have waited too.
-                let updated = crate::state::subtree::entries_within(&change.cluster.rollouts.processes, pool).next();
-                change.to_pace.extend(updated.map(|(worker, _)| worker.clone()));
-            }
+            Self::Placement => change.agenda.add(FollowUp::OfferFreeSlots),
+            Self::Member(path) => change.delay_is_over(path),
             Self::Departure(departure) => change.continue_departure(departure.clone()),
-            Self::Pace(path) => {
-                change.work += CHILD;
-                change.to_pace.insert(path.clone());
+            Self::Task(root) => change.abandon_task(root),
+            Self::Turn(pool) => {
+                change.count_work(CHILD);
+                change.agenda.add(FollowUp::OfferTurn(pool.clone()));
+                // Its update may have waited too.
+                if let Some((worker, _)) = entries_within(change.cluster.rollouts.processes(), pool).next() {
+                    change.agenda.add(FollowUp::AdvanceWaits(worker.clone()));
+                }
             }
-            Self::Member(_, path) => change.delay_is_over(path),
-            Self::Mailbox(_, path) => change.mail().mail_due(path),
+            Self::Update(path) | Self::Dependency(path) => {
+                change.count_work(CHILD);
+                change.agenda.add(FollowUp::AdvanceWaits(path.clone()));
+            }
+            Self::Mailbox(path) => change.mail().mail_due(path),
         }
     }
 }
 
-fn first_timer(cluster: &Cluster) -> Option<DueTimer> {
-    let due =
-        |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().filter(|(at, _)| *at <= cluster.head.now).cloned();
-    let member = due(&cluster.timers).map(|(at, path)| DueTimer::Member(at, path));
-    let member = member.or_else(|| cluster.departures.first().cloned().map(DueTimer::Departure));
-    let member = member.or_else(|| due(&cluster.tasks.timers).map(|(_, root)| DueTimer::Task(root)));
-    let member = member.or_else(|| due(&cluster.index.turns.timers).map(|(_, pool)| DueTimer::Rest(pool)));
-    let pace = || due(&cluster.rollouts.timers).or_else(|| due(&cluster.gates.timers));
-    let member = member.or_else(|| pace().map(|(_, path)| DueTimer::Pace(path)));
-    member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| DueTimer::Mailbox(at, path)))
+fn first_due(cluster: &Cluster) -> Option<(Duration, Wakeup)> {
+    wakeups::due(cluster).next()
 }
 
 impl Transition<'_> {
-    pub(crate) fn delay_is_over(&mut self, path: &Path) {
+    fn delay_is_over(&mut self, path: &Path) {
         self.reindex(path);
-        self.work += CHILD;
+        self.count_work(CHILD);
         if let Some(pending) = self.cluster.pending_at(path) {
             let order = pending.order;
-            self.to_place.insert((order, path.clone()));
+            self.agenda.add(FollowUp::Place(order, path.clone()));
         } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
-            self.work += CHILD * self.cluster.walk(path).len();
+            self.count_work(CHILD * self.cluster.walk(path).len());
             self.start(path);
         } else if let Some(run) = self.cluster.run(path).filter(|run| run.lost_at().is_some()) {
             self.end_countdown(path, run.clone());

@@ -29,26 +29,26 @@ impl Transition<'_> {
         step: &TreeStep,
     ) -> Result<Vec<Difference>, Rejection> {
         let root = Path::root(tree);
-        ensure_absent(self.cluster, &root)?;
+        ensure_absent(&self.cluster, &root)?;
         let moment = self.cluster.restore.as_ref().and_then(|restore| restore.progress.of_tree).ok_or_else(damaged);
         let (pieces, moment, staged) = match step {
             TreeStep::Begin { rules, age_seconds } => {
-                ensure_rules(self.cluster, *rules)?;
+                ensure_rules(&self.cluster, *rules)?;
                 let moment = BackupMoment { begun: self.now(), age: Duration::from_secs((*age_seconds).into()) };
                 (0, moment, Cluster::default())
             }
             TreeStep::Add { after, piece } => {
-                let (staged, moment) = (staged(self.cluster, backup, *after)?, moment?);
+                let (staged, moment) = (staged(&self.cluster, backup, *after)?, moment?);
                 let staged = (*after > 0).then_some(staged);
                 (after + 1, moment, with_piece(staged, piece, &root, moment).ok_or_else(damaged)?)
             }
             TreeStep::Finish { pieces } => {
-                let saved = completed(staged(self.cluster, backup, *pieces)?).map_err(|_| damaged())?;
+                let saved = completed(staged(&self.cluster, backup, *pieces)?).map_err(|_| damaged())?;
                 return self.add_saved_tree(saved, &root, moment?);
             }
         };
         let progress = RestoreProgress { backup, pieces, at: self.now(), of_tree: Some(moment) };
-        self.cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
+        *self.cluster.records().restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
         Ok(Vec::new())
     }
 
@@ -58,12 +58,12 @@ impl Transition<'_> {
         root: &Path,
         moment: BackupMoment,
     ) -> Result<Vec<Difference>, Rejection> {
-        ensure_rules(self.cluster, saved.head.rules)?;
+        ensure_rules(&self.cluster, saved.head.rules)?;
         let missing =
             || Rejection::NotRestored(format!("it has no tree {root}; check the name, or use an older backup"));
         let spec = saved.trees.get(&root.tree()).ok_or_else(missing)?.as_ref().clone();
         saved.head.now = self.now();
-        let mut within_backup = Transition::new(&mut saved, self.wall);
+        let mut within_backup = Transition::new(&mut saved, self.wall());
         within_backup.raise_rules(self.cluster.head.rules);
         within_backup.mail().forget_all_workers();
         let bytes: u64 = saved.mail.values().map(|mailbox| mailbox.bytes).sum();
@@ -83,7 +83,7 @@ impl Transition<'_> {
                 Hold::None | Hold::Lifted => continue,
             };
         }
-        let (head, seconds) = (&mut self.cluster.head, moment.age.as_secs() + SPARE_SECONDS);
+        let (head, seconds) = (self.cluster.records().head, moment.age.as_secs() + SPARE_SECONDS);
         head.next_incarnation =
             head.next_incarnation.max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
         head.message_numbers = head.message_numbers.max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND);
@@ -93,7 +93,7 @@ impl Transition<'_> {
             dead_letters += mailbox.dead.len() as u64;
             self.mail().adopt(&path, Arc::unwrap_or_clone(mailbox));
         }
-        self.cluster.restore = None;
+        *self.cluster.records().restore = None;
         self.report(root, None, EventFacts::TreeRestored { messages, dead_letters });
         Ok(differences)
     }

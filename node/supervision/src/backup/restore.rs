@@ -17,7 +17,6 @@ use crate::state::cluster::Cluster;
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
 
 /// An unfinished restore gives its memory back after this time without a step.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -32,41 +31,39 @@ impl Transition<'_> {
     /// Takes one step of a restore. A step that is refused changes nothing.
     pub fn restore(&mut self, step: &RestoreStep) -> Result<Vec<Difference>, Rejection> {
         if !matches!(step.action, RestoreAction::Tree(..)) {
-            ensure_empty(self.cluster)?;
+            ensure_empty(&self.cluster)?;
         }
         let (pieces, staged) = match &step.action {
             RestoreAction::Tree(tree, part) => return self.restore_tree(step.backup, tree, part),
             RestoreAction::Begin(summary) => {
-                ensure_rules(self.cluster, summary.rules)?;
+                ensure_rules(&self.cluster, summary.rules)?;
                 (0, Cluster::default())
             }
             RestoreAction::Add { after, piece } => {
-                let staged = staged(self.cluster, step.backup, *after)?;
+                let staged = staged(&self.cluster, step.backup, *after)?;
                 (after + 1, with_piece(staged, *after == 0, piece).ok_or_else(damaged)?)
             }
             RestoreAction::Finish { pieces, age_seconds } => {
-                let saved = completed(staged(self.cluster, step.backup, *pieces)?).map_err(|_| damaged())?;
-                ensure_rules(self.cluster, saved.head.rules)?;
+                let saved = completed(staged(&self.cluster, step.backup, *pieces)?).map_err(|_| damaged())?;
+                ensure_rules(&self.cluster, saved.head.rules)?;
                 self.swap_in(saved, u64::from(*age_seconds) + SPARE_SECONDS);
                 return Ok(Vec::new());
             }
         };
         let progress = RestoreProgress { backup: step.backup, pieces, at: self.now(), of_tree: None };
-        self.cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
+        *self.cluster.records().restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
         Ok(Vec::new())
     }
 
     fn swap_in(&mut self, mut saved: Cluster, skipped_seconds: u64) {
-        Transition::new(&mut saved, self.wall).raise_rules(self.cluster.head.rules);
-        skip_numbers(&mut saved, self.cluster, skipped_seconds);
-        advance_time(self.cluster, saved.head.now);
-        *self.cluster = merged(saved, take(self.cluster));
-        self.counted.clear();
-        self.room_changed = true;
-        // The backup was saved without nodes, so its pools on every node are empty. Released rules leave them so.
-        self.nodes_changed |= self.cluster.follows(RULES_8);
+        Transition::new(&mut saved, self.wall()).raise_rules(self.cluster.head.rules);
+        self.replace_state(|mut own| {
+            skip_numbers(&mut saved, &own, skipped_seconds);
+            advance_time(&mut own, saved.head.now);
+            merged(saved, own)
+        });
         let text =
-            format!("a backup with {} was restored", quantity(self.cluster, self.cluster.trees.len(), "[tree|trees]"));
+            format!("a backup with {} was restored", quantity(&self.cluster, self.cluster.trees.len(), "[tree|trees]"));
         self.event(EventKind::BackupRestored, None, None, text);
     }
 }

@@ -12,6 +12,7 @@ use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::placement::drained::{keeps_way_back, temporary_ways_back};
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason, SupervisorPhase, Then,
 };
@@ -41,17 +42,16 @@ const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
 impl Transition<'_> {
     /// A run is over: takes it off its node, records why, and decides what follows.
     pub fn run_over(&mut self, path: &Path, mut run: Run, over: RunEnd) {
-        if matches!(&over, RunEnd::Exited { exit, .. } if is_service_stop(self.cluster, path, &run, exit)) {
+        if matches!(&over, RunEnd::Exited { exit, .. } if is_service_stop(&self.cluster, path, &run, exit)) {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
         let job = self.job_ending(path, &run, &over);
         self.take_off(path, &run);
         self.forget_failing(path, &run);
-        let process = self.process(path);
+        let process = self.process_for_review(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);
         self.cluster.update_spread(path);
-        self.unsettled.insert(path.clone());
         match &over {
             RunEnd::Exited { exit, .. } => {
                 self.settle_backoff(path, exit);
@@ -60,7 +60,7 @@ impl Transition<'_> {
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
-        let mut cause = cause_of(self.cluster, path, &run, &over, &spec);
+        let mut cause = cause_of(&self.cluster, path, &run, &over, &spec);
         job.iter().for_each(|job| job.add_duration(&mut cause));
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
             self.report(path, Some(&run.node), EventFacts::EndedNormally { cause: cause.message.clone() });
@@ -70,7 +70,9 @@ impl Transition<'_> {
         }
         let class = cause.class;
         count_unready_run(self, path, &run, class);
-        self.nodes_changed |= spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained);
+        if spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained) {
+            self.agenda.add(FollowUp::MatchNodes);
+        }
         // One ending, one payer: where a rule says what follows from it, no message pays.
         let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
@@ -110,7 +112,7 @@ impl Transition<'_> {
             CauseClass::Normal if blame.is_recycled && is_restarted && !is_ruled => {
                 self.restart_worker(path, &run, &cause, "nobody: it exited normally after it had handled messages");
             }
-            CauseClass::Unhealthy if whole_pool_fails(self.cluster, path) => {
+            CauseClass::Unhealthy if whole_pool_fails(&self.cluster, path) => {
                 self.restart_uncharged(path, &run, &cause, "nobody: all workers of its pool fail their liveness check");
             }
             CauseClass::ReaperLost => self.reaper_lost(path, &run, cause),
@@ -130,7 +132,7 @@ impl Transition<'_> {
     /// Frees what the run took of its node.
     pub(crate) fn take_off(&mut self, path: &Path, run: &Run) {
         if let Some(at) = run.lost_at() {
-            self.cluster.timers.remove(&(at, path.clone()));
+            self.cluster.records().timers.remove(&(at, path.clone()));
         }
         if let Some(session) = self.session(&run.node, run.session) {
             session.remove_run(path, run.slots);
@@ -138,7 +140,7 @@ impl Transition<'_> {
                 self.node(&run.node).sessions.remove(&run.session); // It stood for this run alone.
             }
         }
-        self.room_changed = true;
+        self.agenda.add(FollowUp::OfferFreeSlots);
     }
 
     /// A run that was healthy long enough returns the delay to its base.
@@ -155,9 +157,9 @@ impl Transition<'_> {
     /// Why a child must stay down however it ended; `None` if its restart type decides.
     pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<String> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
-        let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
+        let own_end = is_temporary(&self.cluster, path) && run.stopping.is_none();
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
-        let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(self.cluster, path));
+        let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(&self.cluster, path));
         let member = self.member(path);
         if member.handover.is_some() {
             Some("nobody: a new spec replaces it".into())
@@ -169,7 +171,7 @@ impl Transition<'_> {
             Some("nobody: it is quarantined, because it takes its nodes down".into())
         } else if member.is_held() {
             Some(format!("nobody: {} stopped it", member.operator_name()))
-        } else if is_taken_down(self.cluster, path) && !own_end {
+        } else if is_taken_down(&self.cluster, path) && !own_end {
             Some("nobody: its group restarts".into())
         } else {
             None
@@ -179,11 +181,11 @@ impl Transition<'_> {
     pub(super) fn stay_down(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, why: &str, brake: Duration) {
         let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
-        let decision = match is_taken_down(self.cluster, path) {
+        let decision = match is_taken_down(&self.cluster, path) {
             _ if self.member(path).handover.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
-            false => after_stop(self.cluster, path),
+            false => after_stop(&self.cluster, path),
         };
         self.note(path, cause, false, why.into(), decision.into());
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
@@ -193,10 +195,10 @@ impl Transition<'_> {
         if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
-        self.delay_group(path, owed(self.cluster, run).max(brake)); // Before its group can go on.
-        if is_taken_down(self.cluster, path) && unbegun {
+        self.delay_group(path, owed(&self.cluster, run).max(brake)); // Before its group can go on.
+        if is_taken_down(&self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
-        } else if is_taken_down(self.cluster, path) {
+        } else if is_taken_down(&self.cluster, path) {
             self.down_with_group(path);
         } else {
             self.release_place(path);
@@ -215,10 +217,10 @@ impl Transition<'_> {
     fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
-        let returns = !has_finished && !is_held_or_removed(self.cluster, path);
-        let with_group = is_taken_down_with(self.cluster, path);
+        let returns = !has_finished && !is_held_or_removed(&self.cluster, path);
+        let with_group = is_taken_down_with(&self.cluster, path);
         let with_supervisor = path.parent().is_some_and(|parent| self.supervisor(&parent).is_stopping());
-        if returns && is_drained(self.cluster, &run.node) && (with_group || with_supervisor) {
+        if returns && is_drained(&self.cluster, &run.node) && (with_group || with_supervisor) {
             self.reserve_way_back(path, run);
         } else if returns && with_group && !refused {
             self.reserve_same_node(path, run);
@@ -227,7 +229,7 @@ impl Transition<'_> {
 
     /// Starts a child again whose ending nobody pays for: alone, or with the group that it belongs to.
     fn start_again_as_member(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
-        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
+        match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(group) => {
                 self.note(path, cause, false, payer.into(), group_decision(path, after));
                 self.restart_group(&group, path, after, false);
@@ -250,23 +252,23 @@ impl Transition<'_> {
         match run.stopping {
             // One that has never run has nothing behind it that must not be done again.
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect)
-                if is_temporary(self.cluster, path) && has_begun(run) =>
+                if is_temporary(&self.cluster, path) && has_begun(run) =>
             {
                 self.cut_short(path, cause);
             }
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
-                let owed = owed(self.cluster, run).max(brake);
+                let owed = owed(&self.cluster, run).max(brake);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
                 // The drain would stop a temporary child again as soon as it went back, over and over.
                 if self.cluster.follows(RULES_5)
-                    && is_temporary(self.cluster, path)
-                    && keeps_way_back(self.cluster, path)
+                    && is_temporary(&self.cluster, path)
+                    && keeps_way_back(&self.cluster, path)
                 {
                     self.release_place(path);
                 }
                 // The temporary members that wait for it would take it back with them.
-                if self.cluster.follows(RULES_6) && is_temporary(self.cluster, path) {
-                    temporary_ways_back(self.cluster, path).iter().for_each(|member| self.release_place(member));
+                if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
+                    temporary_ways_back(&self.cluster, path).iter().for_each(|member| self.release_place(member));
                 }
             }
             Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {
@@ -292,10 +294,10 @@ impl Transition<'_> {
 
     fn lost(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
         let was_to_restart = matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-        if is_temporary(self.cluster, path) && !was_to_restart && run.gate != GateStage::Waiting {
+        if is_temporary(&self.cluster, path) && !was_to_restart && run.gate != GateStage::Waiting {
             return self.cut_short(path, cause);
         }
-        let owed = if was_to_restart { Duration::ZERO } else { owed(self.cluster, run) };
+        let owed = if was_to_restart { Duration::ZERO } else { owed(&self.cluster, run) };
         self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(brake));
     }
 
@@ -305,7 +307,7 @@ impl Transition<'_> {
     }
 
     fn reaper_lost(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
-        if is_temporary(self.cluster, path) {
+        if is_temporary(&self.cluster, path) {
             return self.finish(path, &cause, NEVER_RESTARTED);
         }
         if self.member(path).unpaid >= MAX_UNPAID {
@@ -315,7 +317,7 @@ impl Transition<'_> {
         member.unpaid += 1;
         let wait = delay(&member.backoff, 0, dice(path, run.incarnation.0));
         let payer = "nobody: its reaper was killed";
-        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
+        match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, &cause, payer, wait),
             None => self.start_again_in_place(path, run, &cause, payer, wait),
         }
@@ -326,16 +328,16 @@ impl Transition<'_> {
         self.note_refusal(path, run, &cause);
         let refused = &self.process(path).refused_by;
         let enough = refused.len() >= REFUSALS_BEFORE_CHARGE;
-        if is_temporary(self.cluster, path) {
+        if is_temporary(&self.cluster, path) {
             return self.temporary_start_failed(path, run, &cause, enough);
         }
-        let another = could_start_elsewhere(self.cluster, path);
+        let another = could_start_elsewhere(&self.cluster, path);
         if enough || !another || self.member(path).unpaid >= MAX_UNPAID {
             return self.pay_and_restart(path, run, cause);
         }
         self.member(path).unpaid += 1;
         self.note_another_try(path, run, &cause);
-        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
+        match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(group) => {
                 self.restart_group(&group, path, Duration::ZERO, false);
                 self.reserve_with_group(path, run, &cause);
@@ -350,7 +352,7 @@ impl Transition<'_> {
     /// A temporary child that never started is tried on another node, without its group.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
         let another = fits_elsewhere_alone(self.view(), path);
-        if enough || !another || is_taken_down(self.cluster, path) {
+        if enough || !another || is_taken_down(&self.cluster, path) {
             return self.finish(path, cause, NEVER_RESTARTED);
         }
         self.note_another_try(path, run, cause);
@@ -399,14 +401,14 @@ impl Transition<'_> {
 
     /// Restarts a child after its backoff delay. No budget pays, because a message or a dependency is to blame.
     pub(super) fn restart_uncharged(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
-        if is_temporary(self.cluster, path) {
+        if is_temporary(&self.cluster, path) {
             return self.finish(path, cause, payer);
         }
         let stir = self.cluster.head.next_incarnation;
         let member = self.member(path);
         let wait = delay(&member.backoff, member.delays, dice(path, stir));
         member.delays = member.delays.saturating_add(1);
-        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
+        match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, cause, payer, wait),
             None => self.start_again_in_place(path, run, cause, payer, wait),
         }
@@ -435,16 +437,16 @@ impl Transition<'_> {
     /// Charges the child's own budget, or else its supervisor's. Then restarts the child or escalates.
     fn pay_and_restart(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         let Some(parent) = path.parent() else { return };
-        if is_paid_for(self.cluster, &parent) {
+        if is_paid_for(&self.cluster, &parent) {
             let payer = "nobody: its group restarts already, and that is paid for".to_owned();
             let wait = self.unpaid_delay(path);
             self.note(path, &cause, false, payer, group_decision(path, wait));
             self.restart_group(&parent, path, wait, true);
             return self.reserve_with_group(path, run, &cause);
         }
-        if let Some(payer) = excuse(self.cluster, path, run) {
+        if let Some(payer) = excuse(&self.cluster, path, run) {
             let wait = self.unpaid_delay(path);
-            return match is_group(self.cluster, &parent) {
+            return match is_group(&self.cluster, &parent) {
                 true => self.start_again_as_member(path, run, &cause, &payer, wait),
                 false => self.start_again_in_place(path, run, &cause, &payer, wait),
             };
@@ -478,7 +480,7 @@ impl Transition<'_> {
             Budget::Unlimited => OwnCharge::Paid("its own budget: unlimited".into()),
             Budget::Spent { crashes, within } => {
                 process.window.crashes.clear();
-                let message = crashes_in(self.cluster, crashes, within);
+                let message = crashes_in(&self.cluster, crashes, within);
                 let outer = cause.as_ref().clone().below(escalated(path, message));
                 OwnCharge::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))
             }
@@ -488,7 +490,7 @@ impl Transition<'_> {
     /// After a crash, a child stays on its node if it still fits there.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
-        if let Some(group) = path.parent().filter(|parent| is_group(self.cluster, parent)) {
+        if let Some(group) = path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             self.note(path, cause, true, payer, group_decision(path, wait));
             self.restart_group(&group, path, wait, true);
             return self.reserve_with_group(path, run, cause);

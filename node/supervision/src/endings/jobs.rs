@@ -72,7 +72,7 @@ impl Transition<'_> {
         (job.occasion, job.last_duration) = (None, Some(ran));
         let has_succeeded = *class == CauseClass::Normal;
         if has_succeeded {
-            let wall = self.wall;
+            let wall = self.wall();
             let job = self.job(path);
             (job.last_success, job.failure, job.succeeded) = (Some(wall), None, job.succeeded + 1);
         }
@@ -81,14 +81,14 @@ impl Transition<'_> {
             None => "the run".into(),
         };
         let is_cron = self.cluster.is_cron_job(path);
-        let is_by_operator = is_held_or_removed(self.cluster, path) || run.stopping == Some(StopReason::Operator);
+        let is_by_operator = is_held_or_removed(&self.cluster, path) || run.stopping == Some(StopReason::Operator);
         let is_called_off = unwanted.is_some() || run.stopping.is_some_and(|reason| !is_failure(reason));
         if is_called_off && is_cron && !has_succeeded && !is_by_operator {
             self.note_failure(path, occasion.time, message);
         }
         if let Some(why) = unwanted {
             // A group restart may still be under way although the supervisor is no group any more. It would end the job for good.
-            let must_return = is_taken_down(self.cluster, path) && !has_succeeded;
+            let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
             self.stay_down(path, run, cause, &why, brake);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
                 self.set_down(path, DownReason::Supervisor);

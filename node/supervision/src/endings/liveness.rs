@@ -21,7 +21,7 @@ impl Transition<'_> {
             return;
         }
         let since = run.failing.as_ref().map_or(self.now(), |failing| failing.since);
-        let why = failure.filter(|_| is_checked(self.cluster, path)).map(|why| clipped(why, MAX_WHY));
+        let why = failure.filter(|_| is_checked(&self.cluster, path)).map(|why| clipped(why, MAX_WHY));
         match (&run.failing, why) {
             (None, Some(why)) => {
                 let text = format!("{path} is unhealthy on {}: the liveness check {why}", run.node);
@@ -33,14 +33,13 @@ impl Transition<'_> {
             }
             (None, None) | (Some(_), Some(_)) => {}
         }
-        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
+        if let ProcessPhase::Assigned(run) = &mut self.process_for_review(path).phase {
             run.failing = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
         }
         if why.is_none() {
             note_passed_check(self, path, run);
         }
-        self.unsettled.insert(path.clone());
-        let Some((pool, index)) = place_in_pool(self.cluster, path) else { return self.stop_if_unhealthy(path) };
+        let Some((pool, index)) = place_in_pool(&self.cluster, path) else { return self.stop_if_unhealthy(path) };
         self.change_recovery(&pool, |recovery| {
             recovery.restarting.take_if(|restarting| restarting == path);
             recovery.waiting.remove(&(since, index));
@@ -60,22 +59,21 @@ impl Transition<'_> {
         let facts = why.map_or(EventFacts::ReadyAgain, |why| EventFacts::NoLongerReady { failure: why.into() });
         self.report(path, Some(&run.node), facts);
         let since = self.now();
-        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
+        if let ProcessPhase::Assigned(run) = &mut self.process_for_review(path).phase {
             run.unready = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
         }
-        self.unsettled.insert(path.clone());
     }
 
     /// Passes the turn on if it is free in the pool of the member that has changed.
     pub fn restart_next_unhealthy(&mut self, changed: &Path) {
         let Some(pool) = changed.index().map_or_else(|| Some(changed.clone()), |_| changed.parent()) else { return };
         while let Some(recovery) = self.cluster.supervisor(&pool).and_then(|pool| pool.recovery.as_ref())
-            && !recovery.restarting.as_ref().is_some_and(|worker| will_report(self.cluster, worker))
+            && !recovery.restarting.as_ref().is_some_and(|worker| will_report(&self.cluster, worker))
         {
             let next = recovery.waiting.get_min().map(|(_, index)| pool.child(&ChildId::index(*index)));
             let is_failing = |run: &Run| run.failing.is_some() && run.stopping.is_none();
             let next =
-                next.filter(|next| self.cluster.run(next).is_some_and(is_failing) && will_report(self.cluster, next));
+                next.filter(|next| self.cluster.run(next).is_some_and(is_failing) && will_report(&self.cluster, next));
             if let Some(next) = &next {
                 self.stop_if_unhealthy(next);
             }
@@ -90,13 +88,13 @@ impl Transition<'_> {
     /// unless a common dependency is the likely cause.
     pub(crate) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
-            && let Some((pool, index)) = place_in_pool(self.cluster, path)
+            && let Some((pool, index)) = place_in_pool(&self.cluster, path)
         {
             self.change_recovery(&pool, |recovery| _ = recovery.waiting.remove(&(failing.since, index)));
         } else if !matches!(run.stage, Stage::Ready { .. })
-            && is_checked(self.cluster, path)
-            && let Some((pool, _)) = place_in_pool(self.cluster, path)
-            && (self.cluster.rollouts.is_unproven(path) || !whole_pool_fails(self.cluster, path))
+            && is_checked(&self.cluster, path)
+            && let Some((pool, _)) = place_in_pool(&self.cluster, path)
+            && (self.cluster.rollouts.is_unproven(path) || !whole_pool_fails(&self.cluster, path))
         {
             self.change_recovery(&pool, |recovery| _ = recovery.restarting.take_if(|worker| worker == path));
         }

@@ -7,10 +7,11 @@ use pando_protocol::ids::Path;
 
 use super::Mailbox;
 use crate::command::{Event, EventKind};
+use crate::state::agenda::{Agenda, FollowUp};
 use crate::state::cluster::Cluster;
 use crate::state::event_facts::EventFacts;
 use crate::state::subtree::ByText;
-use crate::state::transition::{MailEffects, Transition};
+use crate::state::transition::Transition;
 use crate::versions::{RULES_4, RULES_7};
 
 /// Access to the mailboxes during one command.
@@ -19,7 +20,7 @@ pub(crate) struct Mail<'a> {
     pub wall: u64,
     pub events: &'a mut Vec<Event>,
     pub work: &'a mut usize,
-    pub effects: &'a mut MailEffects,
+    pub agenda: &'a mut Agenda,
 }
 
 impl Mail<'_> {
@@ -36,8 +37,9 @@ impl Mail<'_> {
         !self.cluster.follows(RULES_7)
     }
 
-    /// Panics if `path` has no mailbox.
+    /// The mailbox at `path`, for a change. This panics if there is none.
     pub(super) fn mailbox(&mut self, path: &Path) -> &mut Mailbox {
+        self.agenda.mailbox_changed(path);
         Arc::make_mut(self.cluster.mail.get_mut(path).unwrap_or_else(|| panic!("no mailbox {path}")))
     }
 
@@ -50,7 +52,7 @@ impl Mail<'_> {
     }
 
     pub(super) fn mail_changed(&mut self, path: &Path) {
-        self.effects.changed.insert(path.clone());
+        self.agenda.add(FollowUp::Deliver(path.clone()));
     }
 
     pub(super) fn event(&mut self, kind: EventKind, path: &Path, text: String) {
@@ -70,7 +72,8 @@ impl Mail<'_> {
 impl Transition<'_> {
     /// The rules for mailboxes.
     pub fn mail(&mut self) -> Mail<'_> {
-        let Self { cluster, wall, events, work, mail_effects: effects, .. } = self;
-        Mail { cluster, wall: *wall, events, work, effects }
+        let wall = self.wall();
+        let (cluster, events, work, agenda) = self.parts_for_mail();
+        Mail { cluster, wall, events, work, agenda }
     }
 }

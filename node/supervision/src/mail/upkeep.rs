@@ -19,7 +19,7 @@ const FORGOTTEN_AT_ONCE: usize = 20_000;
 impl Mail<'_> {
     /// Delivers from every mailbox that changed, and notes when each is due next.
     pub fn settle_mail(&mut self) {
-        while let Some(path) = self.effects.changed.pop_first() {
+        while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
                 self.flush_deaths(&path);

@@ -19,6 +19,7 @@ use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 use crate::endings::causes::{cause_of, rule_for};
 use crate::nodes::sessions::run_of;
 use crate::placement::choice::can_return;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, CutOffCopy, FailingCheck, HistoryEntry, ProcessPhase, Run, RunOutage, Stage};
 use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
@@ -69,7 +70,7 @@ impl Transition<'_> {
         if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
             return;
         }
-        for (_, path) in self.cluster.pending.clone() {
+        for (_, path) in self.cluster.placement.waiting().clone() {
             let is_here = self.cluster.copy_of(&path).is_some_and(|copy| copy.node == *name);
             let has_no_place = || self.cluster.process(&path).is_some_and(|process| process.place.is_none());
             if is_here && has_no_place() && can_return(self.view(), &path, name, id) {
@@ -84,7 +85,7 @@ impl Transition<'_> {
         let Some(CutOffCopy { since, stage, .. }) = self.cluster.copy_of(path).filter(is_meant).cloned() else {
             return;
         };
-        if !may_go_on(self.cluster, path, name, id) {
+        if !may_go_on(&self.cluster, path, name, id) {
             // Its node stops it now.
             self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
             if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
@@ -98,7 +99,7 @@ impl Transition<'_> {
         self.stop_waiting(path);
         self.release_place(path);
         let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Passed };
-        let process = self.process(path);
+        let process = self.process_for_review(path);
         let run = continuing_run(&process.spec, *incarnation, name, id);
         let slots = run.slots;
         process.phase = ProcessPhase::Assigned(Run { since, stage, gate, ..run });
@@ -106,8 +107,7 @@ impl Transition<'_> {
         if let Some(session) = self.session(name, id) {
             session.add_run(path, slots);
         }
-        self.unsettled.insert(path.clone());
-        self.to_pace.insert(path.clone());
+        self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         let member = self.member(path);
         member.fatal_runs = None; // Its node has survived it.
         let is_its_loss = |entry: &&mut Arc<HistoryEntry>| {
@@ -128,7 +128,7 @@ impl Transition<'_> {
             failure.map(|why| Box::new(FailingCheck { why: clipped(&why, MAX_WHY).into(), since, is_stopped: true }));
         let ended = Run { failing, ..continuing_run(&spec, incarnation, name, id) };
         let cause =
-            cause_of(self.cluster, &path, &ended, &RunEnd::Exited { exit: exit.clone(), started: Vec::new() }, &spec);
+            cause_of(&self.cluster, &path, &ended, &RunEnd::Exited { exit: exit.clone(), started: Vec::new() }, &spec);
         let (count, class) = (u64::from(count.max(1)), cause.class);
         self.report(&path, Some(name), EventFacts::RestartedLocally { count, cause: cause.message.clone() });
         let member = self.member(&path);
@@ -138,15 +138,14 @@ impl Transition<'_> {
         *member.exits.entry(ExitKind::of(&exit, class, false)).or_default() += count;
         let (payer, decision) =
             ("nobody: its node was cut off", format!("restarted by its node after {}", human(delay)));
-        let entry = history_entry(&chain(cause), false, payer.into(), decision, last.min(self.wall));
+        let entry = history_entry(&chain(cause), false, payer.into(), decision, last.min(self.wall()));
         self.record(&path, HistoryEntry { count, first: first.min(entry.last), ..entry });
 
         let goes_on = |run: &Run| run.continues() && run.stopping.is_none() && !run.is_stopped_as_unhealthy();
-        let Some(run) = run_of(self.cluster, &path, incarnation, name, id).filter(goes_on) else { return };
+        let Some(run) = run_of(&self.cluster, &path, incarnation, name, id).filter(goes_on) else { return };
         self.forget_failing(&path, &run);
-        self.process(&path).phase =
+        self.process_for_review(&path).phase =
             ProcessPhase::Assigned(Run { stage: Stage::Assigned, failing: None, unready: None, ..run });
-        self.unsettled.insert(path);
     }
 }
 

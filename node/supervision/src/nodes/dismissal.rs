@@ -17,8 +17,9 @@ impl Transition<'_> {
             self.had_left(name, id);
             self.finish_departures();
         }
-        self.counted.clear();
-        self.cluster.nodes.clear();
+        for name in nodes.keys() {
+            self.forget_node(name);
+        }
     }
 
     fn finish_departures(&mut self) {

@@ -9,6 +9,7 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::placement::fit::lacking_labels;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, Stage, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
@@ -18,25 +19,25 @@ impl Transition<'_> {
     /// Gives a node no more work and moves what runs there. Lists what is to move, what has its next run there for lack of another
     /// place, and what has left and is not ready again: the same when it is said again.
     pub fn drain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = known_node(self.cluster, name)?;
+        let known = known_node(&self.cluster, name)?;
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
         let reserved = known.sessions.values().flat_map(|session| &session.kept);
-        moves.extend(reserved.filter(|path| !is_held_or_removed(self.cluster, path)).cloned());
+        moves.extend(reserved.filter(|path| !is_held_or_removed(&self.cluster, path)).cloned());
         // A job finishes where it runs, and a child on every node ends, so these do not move.
         let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
         moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
         if !was_drained {
-            self.unindexed.extend(runs_on(known));
+            self.reindex_runs(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
             let text = format!(
                 "{name} is drained: {} to move to other nodes",
-                quantity(self.cluster, moves.len(), "[child is|children are]")
+                quantity(&self.cluster, moves.len(), "[child is|children are]")
             );
             self.event(EventKind::NodeDrained, None, Some(name), text);
         }
         let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
-        let paths = ran.filter(|path| is_missed_since_it_left(self.cluster, path, name));
+        let paths = ran.filter(|path| is_missed_since_it_left(&self.cluster, path, name));
         moves.extend(paths.cloned());
         let difference = |path| Difference::new(path, DifferenceKind::Moved);
         Ok(moves.into_iter().map(difference).collect())
@@ -44,55 +45,55 @@ impl Transition<'_> {
 
     /// Gives a drained node work again.
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = known_node(self.cluster, name)?;
+        let known = known_node(&self.cluster, name)?;
         if known.drained {
+            let runs = runs_on(known);
             // A colocated supervisor that waits or is apart may need other room now.
-            if !self.cluster.pending.is_empty() || !self.cluster.apart.is_empty() {
-                self.unindexed.extend(runs_on(known));
+            if !self.cluster.placement.waiting().is_empty() || !self.cluster.placement.apart().is_empty() {
+                self.reindex_runs(runs.clone());
             }
             let was_to_leave = |run: &Run| run.plan.as_ref().is_some_and(|plan| plan.wish.is_none());
-            let planned = runs_on(known).into_iter().filter(|path| self.cluster.run(path).is_some_and(was_to_leave));
+            let planned = runs.into_iter().filter(|path| self.cluster.run(path).is_some_and(was_to_leave));
             for path in Vec::from_iter(planned) {
                 self.edit_plan(&path, |plan| *plan = RunPlan::default());
             }
             self.node(name).drained = false;
             // Their pools may have started spare workers for them.
-            self.to_turn.extend(self.cluster.index.turns.spares.iter().cloned());
+            self.agenda.add_each(FollowUp::OfferTurn, self.cluster.index.turns.spares().iter().cloned());
             self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
-            self.room_changed = true;
+            self.agenda.add(FollowUp::OfferFreeSlots);
         }
         Ok(Vec::new())
     }
 
     /// Forgets a node that is gone for good.
     pub fn remove_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = known_node(self.cluster, name)?;
+        let known = known_node(&self.cluster, name)?;
         if !known.sessions.is_empty() {
             let why = match (known.current, runs_on(known).len()) {
                 (Some(_), 0) => format!("is up: stop its process first, and then remove {name}"),
                 (None, count) if known.is_unreachable() => format!(
                     "is silent, and {} kept may run there: they go on when it is back; only where you \
                      know that its machine is gone, `pando node remove {name} --dead` starts them elsewhere",
-                    quantity(self.cluster, count, "[child that is|children that are]")
+                    quantity(&self.cluster, count, "[child that is|children that are]")
                 ),
                 (_, count) => format!(
                     "is not known to be gone, and {} as running there: `pando node drain {name}` moves \
                      them, stopping its process ends its session, and the lease of one that is silent runs out by itself",
-                    quantity(self.cluster, count, "[child counts|children count]")
+                    quantity(&self.cluster, count, "[child counts|children count]")
                 ),
             };
             return Err(Rejection::WrongNodeState { node: name.clone(), why });
         }
-        self.counted.clear();
-        self.cluster.nodes.remove(name);
+        self.forget_node(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator"));
         Ok(Vec::new())
     }
 
     /// Forgets a node whose machine is gone, as an operator has confirmed: what was kept there has ended, and starts elsewhere.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = known_node(self.cluster, name)?;
+        let known = known_node(&self.cluster, name)?;
         if known.leases() > 0 {
             let why = match known.current {
                 Some(_) => format!("is up: stop its process first, and then remove {name}"),
@@ -110,8 +111,7 @@ impl Transition<'_> {
         while let Some(departure) = self.cluster.departures.iter().find(|departure| departure.node == *name) {
             self.continue_departure(departure.clone());
         }
-        self.counted.clear();
-        self.cluster.nodes.remove(name);
+        self.forget_node(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));
         Ok(Vec::new())
     }

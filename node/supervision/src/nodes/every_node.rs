@@ -14,7 +14,7 @@ use crate::tree::specs::ensure_room_for;
 impl Transition<'_> {
     /// Adds and removes such children if a node or a spec has changed.
     pub fn follow_nodes(&mut self) {
-        while std::mem::take(&mut self.nodes_changed) {
+        while self.agenda.take_match_nodes() {
             for at in &self.cluster.index.links.on_every_node.clone() {
                 self.match_nodes(at);
             }
@@ -34,7 +34,7 @@ impl Transition<'_> {
                 node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
             // What an operator has stopped must not start again when its node returns.
             let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
-            let is_needed = node.is_some_and(|node| node.drained) && has_dependent_on_its_node(self.cluster, &path);
+            let is_needed = node.is_some_and(|node| node.drained) && has_dependent_on_its_node(&self.cluster, &path);
             if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held && !is_needed {
                 leave_rollout(self, &path);
                 self.remove(&path, None);
@@ -44,15 +44,14 @@ impl Transition<'_> {
             let Ok(id) = name.as_str().parse::<ChildId>() else { continue };
             let path = at.child(&id);
             let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);
-            if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(self.cluster, 1).is_ok() {
+            if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(&self.cluster, 1).is_ok() {
                 // A new node must not get a version that has yet to prove itself.
-                let old = old_worker(self.cluster, at).map(|(spec, part)| (spec.clone(), part.clone()));
+                let old = old_worker(&self.cluster, at).map(|(spec, part)| (spec.clone(), part.clone()));
                 let spec = old.as_ref().map_or(&template.process, |(spec, _)| spec).clone();
                 if let Some((_, Replacement { scope, excused, .. })) = old {
                     let stage = ReplacementStage::Outdated { is_down: false, is_unproven: false };
                     let part = Replacement { excused, ..Replacement::new(scope, u32::MAX, stage) };
-                    self.cluster.rollouts.set_process(&path, part);
-                    self.to_pace.insert(path.clone());
+                    self.set_replacement(&path, part);
                 }
                 self.add_spawned(&path, ChildSpec { id, work: Work::Process(spec), ..child });
             }

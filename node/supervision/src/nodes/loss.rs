@@ -11,6 +11,7 @@ use pando_protocol::spec::Restart;
 use crate::command::{Done, EndProof, EventKind};
 use crate::nodes::cut_off::cut_off_copy;
 use crate::placement::brake::{brakes, further_brakes};
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::gates::GateStage;
@@ -36,16 +37,19 @@ impl Transition<'_> {
 
     /// Nothing runs under a session any more, so its children start elsewhere.
     pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
-        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(self.cluster, id)) else { return };
+        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
         let was_silent = ended.silent; // Then the loss has been counted already.
         if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
             self.node(name).losses += u64::from(!was_silent);
             self.event(EventKind::NodeLost, None, Some(name), text);
         }
-        self.room_changed |= self.close_session(name, id); // A group may now do without this node.
+        // A group may now do without this node.
+        if self.close_session(name, id) {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         self.depart(name, id, DepartureKind::Lost(how.to_owned()));
-        if !is_ending(self.cluster, id) {
+        if !is_ending(&self.cluster, id) {
             self.node(name).sessions.remove(&id);
         }
     }
@@ -57,11 +61,11 @@ impl Transition<'_> {
         if session.observed == 0 {
             return self.end_session(name, id, LEASE_EXPIRED);
         }
-        let runs = if session.assigned.len() > children_per_step(self.cluster) {
+        let runs = if session.assigned.len() > children_per_step(&self.cluster) {
             what_ran(&session.assigned)
         } else {
             let (kept, lost): (Vec<_>, Vec<_>) =
-                session.assigned.iter().partition(|path| outlives_lease(self.cluster, path));
+                session.assigned.iter().partition(|path| outlives_lease(&self.cluster, path));
             if kept.is_empty() {
                 return self.end_session(name, id, LEASE_EXPIRED);
             }
@@ -100,7 +104,7 @@ impl Transition<'_> {
 
     fn depart(&mut self, name: &NodeName, id: SessionId, kind: DepartureKind) {
         self.close_session(name, id);
-        self.cluster.index.siblings.shutdowns.clear();
+        self.cluster.records().index.siblings.shutdowns.clear();
         self.continue_departure(Departure { node: name.clone(), session: id, kind, after: None });
     }
 
@@ -120,19 +124,19 @@ impl Transition<'_> {
             None => BTreeMap::new(),
         };
         let has_expired = *kind == DepartureKind::LeaseExpired;
-        if (has_expired || is_ending(self.cluster, *id))
+        if (has_expired || is_ending(&self.cluster, *id))
             && let Some(session) = self.session(name, *id)
         {
             session.silent = true; // A silent session is removed with its last run.
         }
         let (kept, ended): (Vec<_>, Vec<_>) =
-            runs.iter().partition(|path| has_expired && outlives_lease(self.cluster, path));
+            runs.iter().partition(|path| has_expired && outlives_lease(&self.cluster, path));
         for path in kept {
             self.becomes_unreachable(path, name);
         }
         let braked = if *kind == DepartureKind::NeverBegan { 0 } else { ended.len() };
         let delays = if after.is_none() { brakes } else { further_brakes };
-        let mut delays = delays(&mut self.cluster.head, braked).into_iter();
+        let mut delays = delays(self.cluster.records().head, braked).into_iter();
         if let Some(how) = how.filter(|_| after.is_none()) {
             self.mail().mail_lost(name, *id, how);
         } else if *kind == DepartureKind::Stopped {

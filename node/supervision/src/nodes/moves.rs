@@ -13,7 +13,7 @@ use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::keeps_way_back;
 use crate::placement::fit::takes;
 use crate::placement::gathering::{ColocatedSet, taken_along};
-use crate::placement::waiting::cooldown;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, Supervisor};
 use crate::state::groups::{
     colocated_by, group_of, is_apart, is_group, is_taken_down_with, moves_as_one, restarting_with,
@@ -34,32 +34,33 @@ impl Transition<'_> {
             return self.try_every_move();
         }
         self.update_index();
-        let mut pass = self.cluster.index.leaving.pass(self.cluster);
+        let mut pass = self.cluster.index.leaving.pass(&self.cluster);
         let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         let mut stuck = BTreeSet::new();
-        let is_cooling = self.cluster.cooldown.as_ref().is_some_and(|cooldown| cooldown.drains);
-        while let Some(entry) = pass.next(self.cluster) {
+        let now = self.now();
+        let is_cooling = self.cluster.placement.retry().is_some_and(|cooldown| cooldown.drains);
+        while let Some(entry) = pass.next(&self.cluster) {
             if is_cooling {
-                cooldown(self.cluster).skipped = true;
+                self.cluster.records().placement.skip_try(now);
                 return;
             }
             if self.is_step_over() {
                 return self.pause_queue(NEXT_STEP);
             }
-            let before = self.work;
-            for Ticket { path, .. } in self.cluster.index.leavers(self.cluster, &entry, usize::MAX) {
-                if is_temporary(self.cluster, &path) {
+            let before = self.work_done();
+            for Ticket { path, .. } in self.cluster.index.leavers(&self.cluster, &entry, usize::MAX) {
+                if is_temporary(&self.cluster, &path) {
                     self.end_with_its_group(&path, &mut left_on);
-                } else if !takes_too_many_along(self.cluster, &path, &mut too_long) {
+                } else if !takes_too_many_along(&self.cluster, &path, &mut too_long) {
                     self.move_away(&path, &mut without_room);
                 }
             }
-            if self.work == before {
-                stuck.insert(group_of(self.cluster, &entry).unwrap_or(entry));
+            if self.work_done() == before {
+                stuck.insert(group_of(&self.cluster, &entry).unwrap_or(entry));
             }
         }
-        if stuck.iter().any(|group| is_large(self.cluster, group)) {
-            cooldown(self.cluster).drains = true;
+        if stuck.iter().any(|group| is_large(&self.cluster, group)) {
+            self.cluster.records().placement.delay_moves(now);
         }
     }
 
@@ -69,7 +70,7 @@ impl Transition<'_> {
         let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
         runs.sort_by_key(Path::depth); // A group before what lies deeper in it.
         let (temporary, lasting): (Vec<Path>, Vec<Path>) =
-            runs.into_iter().partition(|path| is_temporary(self.cluster, path));
+            runs.into_iter().partition(|path| is_temporary(&self.cluster, path));
         let mut without_room = BTreeSet::new();
         for path in lasting {
             self.move_away(&path, &mut without_room);
@@ -86,31 +87,32 @@ impl Transition<'_> {
     /// Keeps places elsewhere for a run and for all that has to go along; then asks it to end. Does nothing where there is no room
     /// for all of them: a report says so, and what moves as one is tried once.
     fn move_away(&mut self, path: &Path, without_room: &mut BTreeSet<Path>) {
-        let is_here = self.cluster.run(path).is_some_and(|run| is_staying(self.cluster, run));
-        if !is_here || !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+        let is_here = self.cluster.run(path).is_some_and(|run| is_staying(&self.cluster, run));
+        if !is_here || !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
             return;
         }
-        if self.cluster.run(path).is_some_and(|run| leaves_in_turn(self.cluster, path, run)) || self.is_fetching(path) {
+        if self.cluster.run(path).is_some_and(|run| leaves_in_turn(&self.cluster, path, run)) || self.is_fetching(path)
+        {
             return;
         }
-        let whole = moves_as_one(self.cluster, path);
+        let whole = moves_as_one(&self.cluster, path);
         if whole.as_ref().is_some_and(|whole| without_room.contains(whole)) {
             return;
         }
         if !has_place(self.view(), path) && choose(self.view(), path).is_err() {
-            self.to_gather.extend(colocated_by(self.cluster, path)); // Where others of it have no room for this one.
+            self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path)); // Where others of it have no room for this one.
             without_room.extend(whole);
             return;
         }
-        let MovePlan { leaving, needing, mut unstarted } = moving_with(self.cluster, path);
-        if leaving.iter().any(|path| own_obstacle(self.cluster, path).is_some()) {
+        let MovePlan { leaving, needing, mut unstarted } = moving_with(&self.cluster, path);
+        if leaving.iter().any(|path| own_obstacle(&self.cluster, path).is_some()) {
             without_room.extend(whole);
             return;
         }
         unstarted.retain(|path| !has_place(self.view(), path));
         let needing = needing.into_iter().filter(|path| !has_place(self.view(), path));
         let needing: Vec<Path> = needing.chain(unstarted.iter().cloned()).collect();
-        let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
+        let ways_back = needing.iter().any(|path| keeps_way_back(&self.cluster, path));
         let place_of = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()));
         let former: Vec<_> = needing.iter().filter_map(place_of).collect();
         if self.find_places(needing).is_err() {
@@ -124,8 +126,11 @@ impl Transition<'_> {
         }
         // They may have started after all. If they have not, their group finds the room again.
         unstarted.iter().for_each(|path| drop(self.take_place(path)));
-        self.work += leaving.len() * CHILD;
-        self.room_changed |= ways_back; // Who stays on the drained node may be waited for by one that fits there now.
+        self.count_work(leaving.len() * CHILD);
+        // Who stays on the drained node may be waited for by one that fits there now.
+        if ways_back {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         for path in &leaving {
             self.evict(path, StopReason::Drain);
         }
@@ -133,7 +138,7 @@ impl Transition<'_> {
 
     /// Whether a run waits for its files at a node that can still take it.
     fn is_fetching(&self, path: &Path) -> bool {
-        let Some(Obstacle::Files(_, node, None)) = awaited_files(self.cluster, path) else { return false };
+        let Some(Obstacle::Files(_, node, None)) = awaited_files(&self.cluster, path) else { return false };
         self.cluster
             .nodes
             .get(&node)
@@ -157,16 +162,16 @@ impl Transition<'_> {
     /// Asks a temporary run to end, once nothing of its group is to go on where it is: it is never started again, so it needs no place,
     /// and has nobody to wait for where it is on its own. A job may finish. `left_on` is where others were found to be already.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
-        let Some(run) = self.cluster.run(path).filter(|run| is_staying(self.cluster, run)) else { return };
-        if !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+        let Some(run) = self.cluster.run(path).filter(|run| is_staying(&self.cluster, run)) else { return };
+        if !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
             return;
         }
         if self.cluster.process(path).is_some_and(Process::runs_to_its_end) {
             return;
         }
-        let beside = group_of(self.cluster, path);
+        let beside = group_of(&self.cluster, path);
         let left_on =
-            beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(self.cluster, &group)));
+            beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(&self.cluster, &group)));
         if left_on.is_none_or(|nodes| !nodes.contains(&run.node)) {
             self.evict(path, StopReason::Drain);
         }
@@ -174,7 +179,7 @@ impl Transition<'_> {
 
     /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
     pub fn gather_colocated(&mut self) {
-        let waiting = std::mem::take(&mut self.to_gather);
+        let waiting = self.agenda.take_gatherings();
         let apart = self.apart_with_room();
         for by in waiting.iter().chain(&apart) {
             self.gather(by);
@@ -182,10 +187,10 @@ impl Transition<'_> {
         // The first of it may be placed later in this change, where the others have no room beside it.
         let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
-        self.to_gather_later.extend(to_begin);
+        self.agenda.add_each(FollowUp::GatherAfterAssignment, to_begin);
         for by in apart {
-            if !is_apart(self.cluster, &by) {
-                self.cluster.apart.remove(&by);
+            if !is_apart(&self.cluster, &by) {
+                self.cluster.records().placement.note_together(&by);
                 self.reindex(&by);
             }
         }
@@ -193,29 +198,29 @@ impl Transition<'_> {
 
     /// The supervisors that were apart and may now be together, or have room to be.
     fn apart_with_room(&mut self) -> Vec<Path> {
-        if self.cluster.apart.is_empty() || !self.cluster.follows(RULES_3) {
-            return self.cluster.apart.iter().cloned().collect();
+        if self.cluster.placement.apart().is_empty() || !self.cluster.follows(RULES_3) {
+            return self.cluster.placement.apart().iter().cloned().collect();
         }
         self.update_index();
-        let mut pass = self.cluster.index.apart.pass(self.cluster);
-        std::iter::from_fn(|| pass.next(self.cluster)).collect()
+        let mut pass = self.cluster.index.apart.pass(&self.cluster);
+        std::iter::from_fn(|| pass.next(&self.cluster)).collect()
     }
 
     fn gather(&mut self, by: &Path) {
-        let Some(whole) = ColocatedSet::of(self.cluster, by) else { return };
+        let Some(whole) = ColocatedSet::of(&self.cluster, by) else { return };
         let Some((node, session)) = whole.destination() else { return };
         let is_there = |run: &Run| run.node == node && run.session == session;
         let leaving: Vec<Path> =
             whole.running.iter().filter(|(_, run)| !is_there(run)).map(|(path, _)| path.clone()).collect();
-        let along = taken_along(self.cluster, leaving.iter());
+        let along = taken_along(&self.cluster, leaving.iter());
         let needs_room = |path: &Path| {
-            let starts = is_to_run(self.cluster, path) || along.contains(path);
+            let starts = is_to_run(&self.cluster, path) || along.contains(path);
             starts && !self.cluster.run(path).is_some_and(is_there)
         };
         let needing: Vec<Path> =
             whole.needing.iter().map(|(path, _)| path).filter(|path| needs_room(path)).cloned().collect();
         let waits_in_turn: Vec<Path> =
-            needing.iter().filter(|path| is_placed_in_turn(self.cluster, path)).cloned().collect();
+            needing.iter().filter(|path| is_placed_in_turn(&self.cluster, path)).cloned().collect();
         for path in &needing {
             self.reserve(path, node.clone(), session);
         }
@@ -225,19 +230,19 @@ impl Transition<'_> {
         for path in &waits_in_turn {
             self.stand_down(path); // What starts before it may just have been asked to move.
         }
-        self.room_changed = true; // What waited has a place now.
+        self.agenda.add(FollowUp::OfferFreeSlots); // What waited has a place now.
     }
 
     /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
     pub fn evict(&mut self, path: &Path, reason: StopReason) {
         // What is being stopped already, or by its group in its turn, needs no further word.
-        if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(self.cluster, path) {
+        if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(&self.cluster, path) {
             return;
         }
         let is_temporary = self.member(path).restart == Restart::Temporary; // Its end restarts nothing.
         match path
             .parent()
-            .filter(|parent| !is_temporary && is_group(self.cluster, parent) && self.supervisor(parent).is_up())
+            .filter(|parent| !is_temporary && is_group(&self.cluster, parent) && self.supervisor(parent).is_up())
         {
             Some(group) => self.restart_group_for(&group, path, "has to leave its node", Duration::ZERO, false),
             None => self.stop_run(path, reason),

@@ -11,6 +11,7 @@ use pando_protocol::spec::Enforcement;
 
 use crate::command::{Done, EventKind, Outcome};
 use crate::nodes::loss::is_ending;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
 use crate::state::queries::{is_drained, is_temporary};
 use crate::state::run_end::RunEnd;
@@ -27,7 +28,7 @@ impl Transition<'_> {
     /// A runner asks for a session: grants it, and ends those that it proves over.
     pub fn grant_session(&mut self, mut request: SessionRequest) -> Outcome {
         let name = request.node.clone();
-        if let Some(granted) = granted(self.cluster, &name, request.nonce) {
+        if let Some(granted) = granted(&self.cluster, &name, request.nonce) {
             return Ok(Done::Granted(granted));
         }
         if !self.cluster.nodes.contains_key(&name) && self.cluster.nodes.len() >= MAX_NODES {
@@ -68,7 +69,7 @@ impl Transition<'_> {
         let SessionRequest { node: name, nonce, address, role, labels, slots, pid, proven_over: _, stopped: _ } =
             request;
         let id = SessionId(self.cluster.head.next_session);
-        self.cluster.head.next_session += 1;
+        self.cluster.records().head.next_session += 1;
         self.release_places_on(&name);
         let session = Session { nonce, since: self.now(), ..Session::default() };
         let known = self.cluster.nodes.get(&name);
@@ -90,10 +91,8 @@ impl Transition<'_> {
             rules: 0,
             enforces: None,
         };
-        self.counted.clear();
-        let others_may_come = others_may_come(self.cluster, &name);
-        self.cluster.nodes.insert(name.clone(), Arc::new(node));
-        (self.room_changed, self.nodes_changed) = (true, true);
+        let others_may_come = others_may_come(&self.cluster, &name);
+        self.insert_node(&name, node);
         self.reserve_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
         self.reserve_for_copies(&name, id);
         if others_may_come {
@@ -111,21 +110,18 @@ impl Transition<'_> {
         rules: u32,
         enforces: Option<Arc<Enforcement>>,
     ) -> Outcome {
-        let node = self.cluster.nodes.get_mut(name).filter(|node| node.current == Some(session));
-        let node = Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?);
-        let is_new = (node.rules, &node.enforces) != (rules, &enforces);
-        (node.rules, node.enforces) = (rules, enforces);
-        if is_new {
+        if self.cluster.nodes.get(name).is_none_or(|node| node.current != Some(session)) {
+            return Err(Rejection::SessionOver(session));
+        }
+        if self.set_abilities(name, rules, enforces) {
             self.reserve_for_copies(name, session);
         }
-        self.nodes_changed |= is_new;
-        self.room_changed |= is_new || !self.cluster.follows(RULES_6);
         Ok(Done::Rules(rules))
     }
 
     /// A runner tells what happened. Numbers go up by one; what was applied already changes nothing.
     pub fn observe(&mut self, node: &NodeName, id: SessionId, number: u64, observation: Observation) -> Outcome {
-        if is_ending(self.cluster, id) {
+        if is_ending(&self.cluster, id) {
             return Err(Rejection::SessionOver(id));
         }
         let Some(session) = self.session(node, id) else { return Err(Rejection::SessionOver(id)) };
@@ -148,13 +144,13 @@ impl Transition<'_> {
             Observation::Exited { path, incarnation, exit, started } => {
                 // A run whose lease has expired ends as lost, even if its step has not come yet.
                 let counts = |run: &Run| run.keep || !self.cluster.is_unreachable(run);
-                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id).filter(counts) {
+                if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id).filter(counts) {
                     self.run_over(&path, run, RunEnd::Exited { exit, started });
                     self.stop_next_run(&path, node, id);
                 }
             }
             Observation::NeverStarted { path, incarnation } => {
-                let run = run_of(self.cluster, &path, incarnation, node, id).filter(|run| run.stopping.is_some());
+                let run = run_of(&self.cluster, &path, incarnation, node, id).filter(|run| run.stopping.is_some());
                 if let Some(run) = run {
                     self.run_over(&path, run, RunEnd::NeverStarted);
                     self.stop_next_run(&path, node, id);
@@ -162,19 +158,19 @@ impl Transition<'_> {
             }
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
-                match run_of(self.cluster, &path, incarnation, node, id) {
+                match run_of(&self.cluster, &path, incarnation, node, id) {
                     Some(_) if leaves => self.stop_run(&path, StopReason::Shutdown),
                     Some(run) if run.stop_after().is_some() => self.stop_run(&path, StopReason::Disconnect),
                     Some(_) | None => {}
                 }
             }
             Observation::Checked { path, incarnation, failure } => {
-                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
+                if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.checked(&path, &run, failure.as_deref());
                 }
             }
             Observation::Rechecked { path, incarnation, failure } => {
-                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
+                if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.rechecked(&path, &run, failure.as_deref());
                 }
             }
@@ -183,7 +179,7 @@ impl Transition<'_> {
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),
             Observation::WorkerReady { path, incarnation, readiness } => {
-                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
+                if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.mail().worker_ready(&path, &run, readiness);
                 }
             }
@@ -193,7 +189,7 @@ impl Transition<'_> {
     }
 
     fn run_started(&mut self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId, pid: u32) {
-        let Some(run) = run_of(self.cluster, path, incarnation, node, session) else { return };
+        let Some(run) = run_of(&self.cluster, path, incarnation, node, session) else { return };
         if run.stage != Stage::Assigned {
             return;
         }
@@ -209,22 +205,23 @@ impl Transition<'_> {
         }
         self.set_timeout(path);
         // Its group needs no room for it any more to leave the node.
-        self.room_changed |=
-            self.cluster.follows(RULES_6) && is_drained(self.cluster, node) && is_temporary(self.cluster, path);
+        if self.cluster.follows(RULES_6) && is_drained(&self.cluster, node) && is_temporary(&self.cluster, path) {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         let after = human(at.saturating_sub(run.since));
         let text = format!("{path} started on {node} as incarnation {incarnation}, {after} after it was assigned");
         self.event(EventKind::ChildStarted, Some(path), Some(node), text);
     }
 
     fn run_ready(&mut self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId) {
-        if run_of(self.cluster, path, incarnation, node, session).is_none() {
+        if run_of(&self.cluster, path, incarnation, node, session).is_none() {
             return;
         }
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Stage::Started { pid, at } = run.stage else { return };
         run.stage = Stage::Ready { pid, at };
         self.begin_rest(path);
-        self.unsettled.insert(path.clone());
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");
         self.event(EventKind::ChildReady, Some(path), Some(node), text);
     }

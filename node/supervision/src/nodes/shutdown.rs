@@ -7,6 +7,7 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::StopReason;
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::{CHILD, children_per_step};
@@ -22,11 +23,11 @@ impl Transition<'_> {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
         let count = session.assigned.len();
-        let children = quantity(self.cluster, count, "[child stops there and starts|children stop there and start]");
+        let children = quantity(&self.cluster, count, "[child stops there and starts|children stop there and start]");
         let text = format!("{name} goes: {children} elsewhere");
         self.event(EventKind::NodeLeaving, None, Some(name), text);
         self.close_session(name, id);
-        self.room_changed = true; // A child that waited for room beside its colocated siblings may now go elsewhere.
+        self.agenda.add(FollowUp::OfferFreeSlots); // A child that waited for room beside its colocated siblings may now go elsewhere.
         self.stop_last_runs(name, id);
     }
 
@@ -44,7 +45,7 @@ impl Transition<'_> {
         let kind = DepartureKind::ShuttingDown;
         let is_lost = self.cluster.departures.iter().any(|other| other.session == id && other.kind != kind);
         if !is_lost && self.cluster.session(name, id).is_some_and(|session| session.leaving) {
-            self.cluster.index.siblings.shutdowns.clear();
+            self.cluster.records().index.siblings.shutdowns.clear();
             self.continue_shutdown(&Departure { node: name.clone(), session: id, kind, after: None });
         }
     }
@@ -64,18 +65,19 @@ impl Transition<'_> {
 
     /// The runs that this step of a departure visits. If more are left, the departure is queued for another step.
     pub(super) fn next_runs(&mut self, departure: &Departure) -> OrdSet<Path> {
-        self.cluster.departures.retain(|other| other.session != departure.session);
+        self.cluster.records().departures.retain(|other| other.session != departure.session);
         let Some(session) = self.cluster.session(&departure.node, departure.session) else { return OrdSet::new() };
-        if departure.after.is_none() && session.assigned.len() <= children_per_step(self.cluster) {
-            self.work += session.assigned.len() * CHILD;
-            return session.assigned.clone();
+        if departure.after.is_none() && session.assigned.len() <= children_per_step(&self.cluster) {
+            let runs = session.assigned.clone();
+            self.count_work(runs.len() * CHILD);
+            return runs;
         }
         let mut left = session.assigned.range((departure.after.clone().map_or(Unbounded, Excluded), Unbounded));
-        let runs: OrdSet<Path> = left.by_ref().take(children_per_step(self.cluster)).cloned().collect();
+        let runs: OrdSet<Path> = left.by_ref().take(children_per_step(&self.cluster)).cloned().collect();
         if left.next().is_some() {
-            self.cluster.departures.push(Departure { after: runs.get_max().cloned(), ..departure.clone() });
+            self.cluster.records().departures.push(Departure { after: runs.get_max().cloned(), ..departure.clone() });
         }
-        self.work += runs.len() * CHILD;
+        self.count_work(runs.len() * CHILD);
         runs
     }
 
@@ -86,7 +88,7 @@ impl Transition<'_> {
         }
         let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
         let runs = session.assigned.clone();
-        if let Some(pool) = ended.parent().filter(|pool| stops_side_by_side(self.cluster, pool))
+        if let Some(pool) = ended.parent().filter(|pool| stops_side_by_side(&self.cluster, pool))
             && let Some(run) = within(&runs, &pool).next().and_then(|worker| self.cluster.run(worker))
             && run.stopping.is_some()
         {
@@ -96,7 +98,7 @@ impl Transition<'_> {
         let needed = self.cluster.named_in_after(ended).into_iter().filter(|_| self.cluster.follows(RULES_7));
         for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
             let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else { continue };
-            if within(&runs, &next).nth(children_per_step(self.cluster)).is_some() {
+            if within(&runs, &next).nth(children_per_step(&self.cluster)).is_some() {
                 return self.stop_last_runs(name, id);
             }
             within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
@@ -119,7 +121,7 @@ impl Transition<'_> {
 
     /// The last process or pool below `at` that runs under a session.
     fn last_run(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
-        while self.cluster.supervisor(&at).is_some() && !stops_side_by_side(self.cluster, &at) {
+        while self.cluster.supervisor(&at).is_some() && !stops_side_by_side(&self.cluster, &at) {
             at = self.cluster.last_child_on(&at, name, id)?;
         }
         Some(at)

@@ -54,7 +54,7 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        let brake = further_brakes(&mut self.cluster.head, 1).pop().unwrap_or_default();
+        let brake = further_brakes(self.cluster.records().head, 1).pop().unwrap_or_default();
         self.run_over(path, run, RunEnd::Lost { how: how.into(), brake });
     }
 }

@@ -52,7 +52,8 @@ impl Transition<'_> {
         let mut suspects = cluster.head.loss_watch.suspects.clone();
         suspects.retain(|path| cluster.evidence(path).is_some());
         suspects.iter().for_each(|path| self.void_recent_trial(path));
-        self.cluster.head.loss_watch = Arc::new(LossWatch { last_loss: Some(self.now()), suspects });
+        let watch = LossWatch { last_loss: Some(self.now()), suspects };
+        self.cluster.records().head.loss_watch = Arc::new(watch);
         evidence
     }
 
@@ -67,9 +68,9 @@ impl Transition<'_> {
             self.mail().worker_replaced(path);
             let text = format!("{path} is quarantined: {evidence}; `pando start {path}` lets it run again");
             self.event(EventKind::MemberQuarantined, Some(path), None, text);
-        } else if has_room && is_suspicious(self.cluster, path, &evidence) {
-            pause = pause_before_trial(self.cluster, &evidence);
-            Arc::make_mut(&mut self.cluster.head.loss_watch).suspects.insert(path.clone());
+        } else if has_room && is_suspicious(&self.cluster, path, &evidence) {
+            pause = pause_before_trial(&self.cluster, &evidence);
+            Arc::make_mut(&mut self.cluster.records().head.loss_watch).suspects.insert(path.clone());
             let text = format!(
                 "{path} is suspected of taking nodes down, and is tried alone in {}: {evidence}; if it is innocent, \
                  `pando restart {path}` clears it",
@@ -123,7 +124,7 @@ impl<'c> NodeLoss<'c> {
     }
 
     fn evidence_against(&self, path: &Path) -> Option<LossEvidence> {
-        let (cluster, at) = (self.cluster, self.cluster.head.now);
+        let (cluster, at) = (&self.cluster, self.cluster.head.now);
         let run = cluster.run(path).filter(|run| !run.is_gated())?;
         let ran = run.lasted(at)?;
         let is_exempt = suspected_after(cluster, path).is_none() || is_temporary(cluster, path);

@@ -18,8 +18,8 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::Ending;
 
 use crate::command::EventKind;
-
 use crate::nodes::loss::is_ending;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{ProcessPhase, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
@@ -38,7 +38,7 @@ impl Transition<'_> {
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
         for older in former.iter().filter(|older| **older < id) {
-            let Some(session) = self.cluster.session(name, *older).filter(|_| !is_ending(self.cluster, *older)) else {
+            let Some(session) = self.cluster.session(name, *older).filter(|_| !is_ending(&self.cluster, *older)) else {
                 continue;
             };
             let was_silent = session.silent;
@@ -55,13 +55,13 @@ impl Transition<'_> {
             self.end_session(name, *older, "its node says that this is gone");
         }
         left.iter().for_each(|run| self.take_back(run, name, id));
-        self.room_changed = true; // What is to leave a drained node may do so now.
+        self.agenda.add(FollowUp::OfferFreeSlots); // What is to leave a drained node may do so now.
         self.stop_last_runs(name, id);
     }
 
     fn go_on_under(&mut self, path: &Path, id: SessionId, was_silent: bool) {
         self.set_lost_at(path, None);
-        self.to_turn.insert(path.clone());
+        self.agenda.add(FollowUp::OfferTurn(path.clone()));
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Run { node, session: older, slots, incarnation, .. } = run.clone();
         run.session = id;

@@ -9,12 +9,12 @@ use crate::command::EventKind;
 use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
 use crate::placement::reservations::no_place;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, RunOutage, Stage};
 use crate::state::gates::GateStage;
 use crate::state::groups::{Requirements, colocated_by, processes_to_start, stays_with};
 use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
-use crate::state::subtree::upwards;
 use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
@@ -27,14 +27,14 @@ impl Transition<'_> {
             None => self.place_group(path),
         };
         let Err(reason) = placed else { return };
-        self.to_gather.extend(stays_with(self.cluster, path));
+        self.agenda.add_each(FollowUp::Gather, stays_with(&self.cluster, path));
         self.note_reason(path, reason);
     }
 
     fn place_process(&mut self, path: &Path) -> Result<(), String> {
         let is_reserved = self.cluster.process(path).is_some_and(|process| process.place.is_some());
         let has_place = is_reserved && has_place(self.view(), path);
-        let keeps_way_back = is_reserved && keeps_way_back(self.cluster, path);
+        let keeps_way_back = is_reserved && keeps_way_back(&self.cluster, path);
         let has_way_back = keeps_way_back && has_way_back(self.view(), path);
         let kept = if is_reserved { self.take_place(path) } else { None };
         let (node, session) = match kept {
@@ -46,14 +46,19 @@ impl Transition<'_> {
                 }
                 (chosen, kept) => {
                     // Room is free that was kept; and it may leave on its own where all of its group could not.
-                    self.room_changed |= kept.is_some();
+                    if kept.is_some() {
+                        self.agenda.add(FollowUp::OfferFreeSlots);
+                    }
                     let back =
                         || kept.filter(|_| has_way_back).or_else(|| beside_those_that_wait_for_it(self.view(), path));
                     chosen.or_else(|reason| back().ok_or(reason))?
                 }
             },
         };
-        self.room_changed |= is_drained(self.cluster, &node); // It may be free to leave already.
+        // It may be free to leave already.
+        if is_drained(&self.cluster, &node) {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         let cut_off = self.cluster.pending_at(path).and_then(|pending| pending.cut_off.clone());
         self.stop_waiting(path);
         self.assign(path, node, session, None, Duration::ZERO);
@@ -62,22 +67,22 @@ impl Transition<'_> {
         {
             outage.replaces = Some(*copy);
         }
-        if !self.without_room.is_empty()
-            && let Some(by) = colocated_by(self.cluster, path)
+        if !self.failed_requests.is_empty()
+            && let Some(by) = colocated_by(&self.cluster, path)
         {
             // Those that stay with it have somewhere to go from here on.
-            self.without_room.retain(|kind, _| kind.together.as_ref() != Some(&by));
+            self.failed_requests.forget_colocated(&by);
         }
         Ok(())
     }
 
     /// Finds places for all members that are to start, and begins with the first; or says what is missing.
     pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
-        if let Some(first) = first_to_ask(self.cluster, path) {
+        if let Some(first) = first_to_ask(&self.cluster, path) {
             self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
         }
         self.reserve_for_group(path)?;
-        self.room_changed = true; // What waits before these may go back with them, so that they need not wait for it.
+        self.agenda.add(FollowUp::OfferFreeSlots); // What waits before these may go back with them, so that they need not wait for it.
         self.stop_waiting(path);
         self.set_group(path, Group::Starting);
         Ok(())
@@ -85,13 +90,19 @@ impl Transition<'_> {
 
     /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        let kind = LazyCell::new(|| Requirements::of(self.cluster, path));
-        if !self.without_room.is_empty()
-            && let Some(reason) = kind.as_ref().and_then(|kind| self.without_room.get(kind))
+        let kind = LazyCell::new(|| Requirements::of(&self.cluster, path));
+        if !self.failed_requests.is_empty()
+            && let Some(reason) = kind.as_ref().and_then(|kind| self.failed_requests.reason(kind))
         {
             return Err(reason.clone());
         }
-        choose(self.view(), path).inspect_err(|reason| self.without_room.extend(kind.clone().zip(Some(reason.clone()))))
+        let chosen = choose(self.view(), path);
+        if let Err(reason) = &chosen
+            && let Some(kind) = kind.clone()
+        {
+            self.failed_requests.insert(kind, reason.clone());
+        }
+        chosen
     }
 
     /// Gives a child its next incarnation on a node.
@@ -104,13 +115,13 @@ impl Transition<'_> {
         wait: Duration,
     ) {
         let incarnation = Incarnation(self.cluster.head.next_incarnation);
-        self.cluster.head.next_incarnation += 1;
-        self.work += CHILD;
-        if !self.to_gather_later.is_empty() {
-            self.to_gather.extend(upwards(path).filter(|by| self.to_gather_later.remove(by)));
-        }
+        self.cluster.records().head.next_incarnation += 1;
+        self.count_work(CHILD);
+        self.agenda.child_assigned(path);
         let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Waiting };
-        self.to_pace.extend((gate == GateStage::Waiting).then(|| path.clone()));
+        if gate == GateStage::Waiting {
+            self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
+        }
         let since = self.now();
         self.take_place(path);
         let process = self.process(path);

@@ -37,7 +37,7 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
             && may_move_alone(cluster, path)
             && goes_on(cluster, path)
             && !is_taken_down_with(cluster, path)
-            && !cluster.index.turns.spares.contains(*path)
+            && !cluster.index.turns.spares().contains(*path)
     };
     let mut candidates: Vec<&Path> = cluster.members.keys().filter(is_free).collect();
     candidates.sort_by_key(|path| pool_of(cluster, path).is_none());
@@ -48,7 +48,7 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
         let before = found.len();
         candidates.retain(|path| {
             let must_leave = matches!(goal, MoveGoal::Leave(_));
-            let Some((from, to, session)) = better_node(change.cluster, path, &leaving, must_leave) else {
+            let Some((from, to, session)) = better_node(&change.cluster, path, &leaving, must_leave) else {
                 return true;
             };
             change.reserve(path, to.clone(), session);

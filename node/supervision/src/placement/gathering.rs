@@ -19,9 +19,9 @@ impl Transition<'_> {
         let colocated = entries_within(&self.cluster.members, root)
             .filter(|(_, member)| matches!(&member.body, Body::Supervisor(own) if own.colocate));
         for by in colocated.map(|(by, _)| by.clone()).collect::<Vec<_>>() {
-            if is_apart(self.cluster, &by) {
+            if is_apart(&self.cluster, &by) {
                 self.reindex(&by);
-                self.cluster.apart.insert(by);
+                self.cluster.records().placement.note_apart(by);
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::{Path, TreeName};
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervisor, SupervisorPhase};
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
@@ -27,12 +28,12 @@ impl Transition<'_> {
     /// The last place in the queue of those that wait for places, for a child or the next generation of a group.
     pub fn enqueue(&mut self, path: &Path, not_before: Duration) -> Pending {
         let order = self.cluster.head.next_order;
-        self.cluster.head.next_order += 1;
-        self.cluster.pending.insert((order, path.clone()));
+        self.cluster.records().head.next_order += 1;
+        self.cluster.records().placement.insert(order, path.clone());
         if not_before <= self.now() {
-            self.to_place.insert((order, path.clone()));
+            self.agenda.add(FollowUp::Place(order, path.clone()));
         } else {
-            self.cluster.timers.insert((not_before, path.clone()));
+            self.cluster.records().timers.insert((not_before, path.clone()));
         }
         Pending { order, not_before, waits_for: None, cut_off: None }
     }
@@ -40,14 +41,15 @@ impl Transition<'_> {
     /// Takes a child, or the next generation of a group, out of the queue for places.
     pub fn stop_waiting(&mut self, path: &Path) {
         let Some(pending) = self.cluster.pending_at(path).cloned() else { return };
-        self.cluster.pending.remove(&(pending.order, path.clone()));
-        self.to_place.remove(&(pending.order, path.clone()));
-        self.cluster.timers.remove(&(pending.not_before, path.clone()));
+        self.cluster.records().placement.remove(pending.order, path);
+        self.agenda.cancel_placement(pending.order, path);
+        self.cluster.records().timers.remove(&(pending.not_before, path.clone()));
     }
 
     /// Offers no room to the queue for this time.
     pub fn pause_queue(&mut self, time: Duration) {
-        self.cluster.queue_resumes = self.cluster.queue_resumes.max(Some(self.now().saturating_add(time)));
+        let until = self.now().saturating_add(time);
+        self.cluster.records().placement.pause(until);
     }
 
     /// Stores why a child or group waits.
@@ -57,7 +59,7 @@ impl Transition<'_> {
             return;
         }
         if pending.waits_for.is_none() {
-            self.begin_to_wait.insert(path.clone());
+            self.agenda.add(FollowUp::AnnounceWait(path.clone()));
         }
         self.change_pending(path, |pending| pending.waits_for = Some(reason));
     }
@@ -76,19 +78,19 @@ impl Transition<'_> {
     /// Places nothing that could be placed now before this time has passed.
     pub fn hold_back_what_waits(&mut self, time: Duration) {
         let (now, until) = (self.now(), self.now().saturating_add(time));
-        let mut held = self.cluster.pending.clone();
+        let mut held = self.cluster.placement.waiting().clone();
         if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(RULES_3) {
             self.pause_queue(time);
-            held = self.to_place.iter().cloned().collect();
+            held = self.agenda.placements().cloned().collect();
         }
         for (order, path) in held {
             if self.cluster.pending_at(&path).is_none_or(|pending| pending.not_before > now) {
                 continue;
             }
-            self.to_place.remove(&(order, path.clone()));
-            self.cluster.timers.insert((until, path.clone()));
+            self.agenda.cancel_placement(order, &path);
+            self.cluster.records().timers.insert((until, path.clone()));
             if self.cluster.pending_at(&path).is_some_and(|pending| pending.waits_for.is_none()) {
-                self.begin_to_wait.insert(path.clone());
+                self.agenda.add(FollowUp::AnnounceWait(path.clone()));
             }
             self.change_pending(&path, |pending| {
                 (pending.not_before, pending.waits_for) = (until, Some("other nodes, which may come back now".into()));
@@ -99,11 +101,9 @@ impl Transition<'_> {
     /// Tells who began to wait in this change. What waits for something else than before is no news: else each change of a node would
     /// be one for each child that waits, and no room would be left among the events for any other story.
     pub fn announce_waiting(&mut self) {
-        if self.begin_to_wait.is_empty() {
-            return;
-        }
+        let Some(waiting) = self.agenda.take_announcements() else { return };
         let mut of_trees: BTreeMap<TreeName, Vec<(Path, String)>> = BTreeMap::new();
-        for path in std::mem::take(&mut self.begin_to_wait) {
+        for path in waiting {
             let reason = self.cluster.pending_at(&path).and_then(|pending| pending.waits_for.clone());
             if let Some(reason) = reason {
                 of_trees.entry(path.tree()).or_default().push((path, reason));

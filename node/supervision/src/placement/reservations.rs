@@ -11,6 +11,7 @@ use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fi
 use crate::placement::drained::{
     beside_its_group, beside_those_it_stays_with, going_back, keeps_way_back, waiting_for,
 };
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Reservation, Run};
 use crate::state::colocated::CachedView;
 use crate::state::groups::{colocated_by, processes_to_start};
@@ -44,7 +45,7 @@ impl Transition<'_> {
     /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
     /// that it stays together with: they may come back, too.
     pub fn reserve_way_back(&mut self, path: &Path, run: &Run) {
-        let is_needed = is_drained(self.cluster, &run.node) && !has_place(self.view(), path);
+        let is_needed = is_drained(&self.cluster, &run.node) && !has_place(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
             self.reserve(path, run.node.clone(), run.session);
         }
@@ -64,20 +65,22 @@ impl Transition<'_> {
 
     /// Gives up the room that is kept for a child.
     pub fn release_place(&mut self, path: &Path) {
-        self.room_changed |= self.take_place(path).is_some();
+        if self.take_place(path).is_some() {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
     }
 
     /// Gives up the room that is kept for a member and all below it.
     pub fn release_places_below(&mut self, path: &Path) {
-        for below in with_place_below(self.cluster, path) {
+        for below in with_place_below(&self.cluster, path) {
             self.release_place(&below);
         }
     }
 
     /// The same, but for ways back: who stops may start again.
     pub fn release_new_places_below(&mut self, path: &Path) {
-        for below in with_place_below(self.cluster, path) {
-            if !keeps_way_back(self.cluster, &below) {
+        for below in with_place_below(&self.cluster, path) {
+            if !keeps_way_back(&self.cluster, &below) {
                 self.release_place(&below);
             }
         }
@@ -96,10 +99,10 @@ impl Transition<'_> {
     /// # Errors
     /// What is missing. Then no room is kept for the group but ways back, which are of no use to others.
     pub fn reserve_for_group(&mut self, group: &Path) -> Result<(), String> {
-        let starting = processes_to_start(self.cluster, group);
-        let waiting = waiting_for(self.cluster, group);
+        let starting = processes_to_start(&self.cluster, group);
+        let waiting = waiting_for(&self.cluster, group);
         for path in &starting {
-            if !has_place(self.view(), path) && !keeps_way_back(self.cluster, path) {
+            if !has_place(self.view(), path) && !keeps_way_back(&self.cluster, path) {
                 self.release_place(path);
             }
         }
@@ -107,18 +110,18 @@ impl Transition<'_> {
         let former: BTreeMap<Path, Reservation> = starting.iter().filter_map(place).collect();
         let without = starting.iter().filter(|path| !has_place(self.view(), path)).cloned().collect();
         let found = self.find_places(without).or_else(|reason| {
-            let goes_back = waiting.iter().any(|path| keeps_way_back(self.cluster, path))
+            let goes_back = waiting.iter().any(|path| keeps_way_back(&self.cluster, path))
                 || !going_back(self.view(), &starting).is_empty();
             if goes_back { self.go_back(&starting, &waiting) } else { Err(reason) }
         });
         if found.is_ok() {
-            self.work += starting.len() * CHILD;
+            self.count_work(starting.len() * CHILD);
         } else {
             // Not those of others of the group, which are on the move.
             for path in &starting {
                 let place = self.cluster.process(path).and_then(|process| process.place.clone());
                 match (place, former.get(path)) {
-                    (Some(place), Some(was)) if place == *was && keeps_way_back(self.cluster, path) => {}
+                    (Some(place), Some(was)) if place == *was && keeps_way_back(&self.cluster, path) => {}
                     (Some(place), Some(was)) if place == *was => self.release_place(path),
                     (_, was) => self.give_back_place(path, was),
                 }

@@ -4,14 +4,12 @@
 //! therefore not kept up to date, and reports compute the current one.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::can_return;
 use crate::placement::drained::ways_back;
 use crate::state::cluster::{Cluster, Group, Supervisor};
-use crate::state::deferred::Cooldown;
 use crate::state::groups::{colocated_by, stays_with};
 use crate::state::index::{Ticket, lost_node, turn};
 use crate::state::queries::is_drained;
@@ -22,20 +20,18 @@ use crate::versions::{RULES_3, RULES_4};
 
 /// What a child waits for if it fits a node and the queue is paused.
 pub(crate) const ITS_TURN: &str = "its turn to be placed";
-/// The longest time for which a large group does not look for room after a failed try.
-const COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Transition<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
     pub fn place_newcomers(&mut self) {
-        if self.cluster.follows(RULES_3) && self.to_place.len() > 1 {
-            let turns = self.to_place.iter().map(|(order, path)| turn(self.cluster, path, *order));
+        if self.cluster.follows(RULES_3) && self.agenda.placements().len() > 1 {
+            let turns = self.agenda.placements().map(|(order, path)| turn(&self.cluster, path, *order));
             for Ticket { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
-                self.to_place.remove(&(order, path.clone()));
+                self.agenda.cancel_placement(order, &path);
                 self.place_newcomer(&path);
             }
         }
-        while let Some((_, path)) = self.to_place.pop_first() {
+        while let Some(path) = self.agenda.next_placement() {
             self.place_newcomer(&path);
         }
     }
@@ -64,15 +60,15 @@ impl Transition<'_> {
             self.try_each();
             return true;
         }
-        if self.cluster.queue_resumes.is_some() {
+        if self.cluster.placement.paused_until().is_some() {
             return false;
         }
         self.update_index();
-        let mut pass = self.cluster.index.waiting.pass(self.cluster);
-        for group in starting_with_ways_back(self.cluster) {
+        let mut pass = self.cluster.index.waiting.pass(&self.cluster);
+        for group in starting_with_ways_back(&self.cluster) {
             self.cluster.index.waiting.within(&group).for_each(|turn| pass.include(turn));
         }
-        while let Some(entry) = pass.next(self.cluster) {
+        while let Some(entry) = pass.next(&self.cluster) {
             if self.is_step_over() {
                 self.pause_queue(NEXT_STEP);
                 return false;
@@ -83,29 +79,30 @@ impl Transition<'_> {
     }
 
     fn offer_room_to(&mut self, entry: &Path) {
-        let overflow = self.cluster.index.colocated.overflow(self.cluster, entry);
-        let overflow = overflow.filter(|_| ways_back(self.cluster).all(|path| path.tree() != entry.tree()));
-        if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(self.cluster)) {
-            while let Some(child) = pass.next(self.cluster)
+        let overflow = self.cluster.index.colocated.overflow(&self.cluster, entry);
+        let overflow = overflow.filter(|_| ways_back(&self.cluster).all(|path| path.tree() != entry.tree()));
+        if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(&self.cluster)) {
+            while let Some(child) = pass.next(&self.cluster)
                 && !self.pause_if_step_is_over()
             {
                 self.place(&child);
             }
             return;
         }
-        if self.cluster.cooldown.as_ref().is_some_and(|cooldown| cooldown.waiting.contains(entry)) {
-            cooldown(self.cluster).skipped = true;
+        let now = self.now();
+        if self.cluster.placement.retry().is_some_and(|cooldown| cooldown.waiting.contains(entry)) {
+            self.cluster.records().placement.skip_try(now);
             return;
         }
-        let before = self.work;
-        for waiter in self.cluster.index.waiters(self.cluster, entry) {
+        let before = self.work_done();
+        for waiter in self.cluster.index.waiters(&self.cluster, entry) {
             if self.pause_if_step_is_over() {
                 return;
             }
             self.place(&waiter.path);
         }
-        if self.work == before && is_large(self.cluster, entry) {
-            cooldown(self.cluster).waiting.insert(entry.clone());
+        if self.work_done() == before && is_large(&self.cluster, entry) {
+            self.cluster.records().placement.delay_start(entry.clone(), now);
         }
     }
 
@@ -113,14 +110,15 @@ impl Transition<'_> {
     /// slots first, so the node keeps room for its own children.
     pub fn reserve_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
-        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || is_drained(self.cluster, node) {
+        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || is_drained(&self.cluster, node) {
             return;
         }
-        if !self.cluster.pending.iter().any(|(order, path)| turn(self.cluster, path, *order).yields) {
+        if !self.cluster.placement.waiting().iter().any(|(order, path)| turn(&self.cluster, path, *order).yields) {
             return;
         }
         for path in braked {
-            let is_its_own = lost_node(self.cluster, path) == Some(node) && colocated_by(self.cluster, path).is_none();
+            let is_its_own =
+                lost_node(&self.cluster, path) == Some(node) && colocated_by(&self.cluster, path).is_none();
             let waits = self.cluster.pending_at(path).is_some();
             let has_no_place = self.cluster.process(path).is_some_and(|process| process.place.is_none());
             if is_its_own && waits && has_no_place && can_return(self.view(), path, node, session) {
@@ -131,18 +129,12 @@ impl Transition<'_> {
 
     /// The older rules store the newest reason with each waiting child, so they have to visit all of them.
     fn try_each(&mut self) {
-        for (_, path) in self.cluster.pending.clone() {
+        for (_, path) in self.cluster.placement.waiting().clone() {
             if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= self.now()) {
                 self.place(&path);
             }
         }
     }
-}
-
-/// The cooldown of large groups. It begins now if none is running.
-pub(crate) fn cooldown(cluster: &mut Cluster) -> &mut Cooldown {
-    let until = cluster.head.now.saturating_add(COOLDOWN);
-    cluster.cooldown.get_or_insert_with(|| Cooldown { until, ..Cooldown::default() })
 }
 
 /// The groups that are starting and have a member that goes back to a drained node. Their other members may use that node too,

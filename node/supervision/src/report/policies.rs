@@ -34,7 +34,7 @@ pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Re
 
 /// The progress of the update that has this scope.
 pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String> {
-    let (rollout, queues) = (cluster.rollouts.scopes.get(scope)?, cluster.rollouts.queues.get(scope)?);
+    let (rollout, queues) = (cluster.rollouts.scopes().get(scope)?, cluster.rollouts.queues().get(scope)?);
     let what = if rollout.is_revert { "revert" } else { "update" };
     let done = format!("{} of {} done", queues.passed.len(), queues.total());
     let missing = queues.outdated.get_min().and_then(|(.., next)| cluster.missing_for_update(next));
@@ -68,13 +68,13 @@ pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
 }
 
 fn covering_update<'c>(cluster: &'c Cluster, path: &Path) -> Option<(&'c Path, &'c Rollout)> {
-    cluster.rollouts.scopes.get_key_value(&cluster.rollouts.processes.get(path)?.scope)
+    cluster.rollouts.scopes().get_key_value(&cluster.rollouts.processes().get(path)?.scope)
 }
 
 /// The updates that replace processes at or below `path`.
 fn updates_of<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = (&'c Path, &'c Rollout)> {
-    let scopes = entries_within(&cluster.rollouts.processes, path).map(|(_, replacement)| &replacement.scope);
-    BTreeSet::from_iter(scopes).into_iter().filter_map(|scope| cluster.rollouts.scopes.get_key_value(scope))
+    let scopes = entries_within(cluster.rollouts.processes(), path).map(|(_, replacement)| &replacement.scope);
+    BTreeSet::from_iter(scopes).into_iter().filter_map(|scope| cluster.rollouts.scopes().get_key_value(scope))
 }
 
 /// What `explain` adds about the updates at or below a member.
@@ -97,8 +97,8 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
 
 /// What a run waits for at the gate of a dependency.
 pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
-    let (not_before, at) = cluster.gates.waiting.get(path)?;
-    let gate = cluster.gates.gates.get(at)?;
+    let (not_before, at) = cluster.gates.waiting().get(path)?;
+    let gate = cluster.gates.gates().get(at)?;
     Some(match &gate.scout {
         _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
         _ if gate.wake.is_none() && cluster.is_job(at) && cluster.member(at)?.is_held() => {
@@ -121,7 +121,8 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
 pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], settled: &mut Settled) {
     const SHOWN: usize = 3;
     let updates: Vec<_> = updates_of(cluster, path).collect();
-    let has_trial = |scope: &Path| cluster.rollouts.queues.get(scope).is_some_and(|queues| !queues.on_trial.is_empty());
+    let has_trial =
+        |scope: &Path| cluster.rollouts.queues().get(scope).is_some_and(|queues| !queues.on_trial.is_empty());
     settled.whole &= updates.is_empty();
     if let Some(next) = unfinished(cluster, path) {
         let waits = rows.iter().find(|row| row.path == *next).and_then(|row| row.waiting.as_ref());

@@ -30,13 +30,13 @@ pub struct FileWish {
 
 /// Whether any run waits for its files at another node.
 pub fn has_file_wishes(cluster: &Cluster) -> bool {
-    !cluster.index.turns.fetching.is_empty()
+    !cluster.index.turns.fetching().is_empty()
 }
 
 /// All files that runs wait for at other nodes.
 pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
     let mut wishes: BTreeMap<_, FileWish> = BTreeMap::new();
-    for path in &cluster.index.turns.fetching {
+    for path in cluster.index.turns.fetching() {
         let Some((process, run)) = cluster.process(path).zip(cluster.run(path)) else { continue };
         let Some(to) = run.destination() else { continue };
         let problem = if let FileArrival::Failed(why) = &to.files { Some(why.clone()) } else { None };
@@ -90,12 +90,12 @@ pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
 
 /// The runs at and below `top` that an operator has asked to restart or move.
 pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<Item = &'c Path> {
-    within(&cluster.index.turns.restarts, top).chain(within(&cluster.index.turns.moves, top))
+    within(cluster.index.turns.restarts(), top).chain(within(cluster.index.turns.moves(), top))
 }
 
 /// A run or spare worker at or below `top` that shows that a restart or move has not finished. A drain does not count.
 pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
     let turns = &cluster.index.turns;
     let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());
-    wishes(cluster, top).next().or_else(|| within(&turns.spares, top).find(is_on_its_way_out))
+    wishes(cluster, top).next().or_else(|| within(turns.spares(), top).find(is_on_its_way_out))
 }

@@ -125,7 +125,7 @@ fn add_below(
     let row = &mut rows[own];
     (row.alive, row.configured) = (sums.alive, sums.configured);
     row.restart_rate += sums.rate;
-    if cluster.rollouts.scopes.get(&row.path).is_some_and(|rollout| rollout.halted.is_some()) {
+    if cluster.rollouts.scopes().get(&row.path).is_some_and(|rollout| rollout.halted.is_some()) {
         sums.worst = sums.worst.into_iter().chain([Verdict::Waiting]).min_by_key(|verdict| rank(*verdict));
     }
     row.verdict = supervisor_verdict(row, &sums);
@@ -388,7 +388,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         | State::Failed
         | State::Unreachable => true,
     };
-    let is_apart = |row: &&TreeRow| cluster.apart.contains(&row.path);
+    let is_apart = |row: &&TreeRow| cluster.placement.apart().contains(&row.path);
     let missing: Vec<&TreeRow> = rows.iter().filter(|row| is_missing(row) || is_apart(row)).collect();
     const SHOWN: usize = 5;
     let why = |row: &&TreeRow| {

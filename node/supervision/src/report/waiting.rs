@@ -101,7 +101,7 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
 /// What a colocated supervisor waits for if its children are still on several nodes.
 pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
     const SHOWN: usize = 5;
-    let whole = cluster.apart.contains(by).then(|| ColocatedSet::of(cluster, by))??;
+    let whole = cluster.placement.apart().contains(by).then(|| ColocatedSet::of(cluster, by))??;
     if let Some(awaits) = whole.awaits() {
         return Some(format!("all of it to be on one node, once {awaits}"));
     }

@@ -17,20 +17,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::ReportedLeadership;
 use crate::probes::look;
-use crate::state::deferred::{Cooldown, Departure};
+use crate::state::deferred::Departure;
 use crate::state::events::EventLog;
 use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
 use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
+use crate::state::placement_queue::PlacementQueue;
+pub use crate::state::replies::ClientReplies;
 use crate::state::restore::UnfinishedRestore;
 use crate::state::rollouts::Rollouts;
 use crate::state::schedules::Timetable;
 use crate::state::spec_history::KeptSpec;
 use crate::state::subtree::ByText;
 use crate::state::suspicion::LossWatch;
-
-pub use crate::state::replies::ClientReplies;
 
 mod children;
 mod job;
@@ -70,10 +70,8 @@ pub struct Cluster {
     pub members: OrdMap<Path, Arc<Member>>,
     /// Every node that ever had a session.
     pub nodes: OrdMap<NodeName, Arc<Node>>,
-    /// Children and groups that wait for places, in the order in which they began to wait.
-    pub pending: OrdSet<(u64, Path)>,
-    /// Supervisors whose children are to be on one node and are not: a new spec asks for it, and no node could take all yet.
-    pub apart: OrdSet<Path>,
+    /// The children and groups that wait for a node.
+    pub placement: PlacementQueue,
     /// When something happens by itself: a delay ends, a job times out, or an unreachable run counts as ended.
     pub timers: OrdSet<(Duration, Path)>,
     /// The mailboxes of workers and pools, and closed ones with dead letters.
@@ -92,15 +90,11 @@ pub struct Cluster {
     pub client_ages: OrdSet<(Duration, ClientId)>,
     /// Those of whom replies are kept, in the same order.
     pub answered: OrdSet<(Duration, ClientId)>,
-    /// When free room is offered to the waiting children again; `None` unless the queue is paused.
-    pub queue_resumes: Option<Duration>,
     /// A backup that is being restored.
     #[serde(skip)]
     pub restore: Option<Arc<UnfinishedRestore>>,
     /// The sessions whose runs have not all been visited yet.
     pub departures: Vec<Departure>,
-    /// The large groups that may not look for room yet.
-    pub cooldown: Option<Cooldown>,
     #[serde(skip)]
     pub(crate) index: Index,
 }

@@ -9,14 +9,12 @@ use serde::{Deserialize, Serialize};
 /// A dependency has a gate only while runs wait for it, or while one of them tries it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartGates {
-    /// The gates, by the path of the dependency.
-    pub gates: OrdMap<Path, StartGate>,
-    /// For each waiting child: the end of its backoff, and its gate.
-    pub waiting: OrdMap<Path, (Duration, Path)>,
+    gates: OrdMap<Path, StartGate>,
+    waiting: OrdMap<Path, (Duration, Path)>,
     /// The waiting children of each gate in their order. Derived from `waiting`.
-    pub(crate) lines: OrdMap<Path, OrdSet<(Duration, Path)>>,
+    lines: OrdMap<Path, OrdSet<(Duration, Path)>>,
     /// Derived from `gates`.
-    pub(crate) timers: OrdSet<(Duration, Path)>,
+    timers: OrdSet<(Duration, Path)>,
 }
 
 /// Lets the children that depend on one member start one after the other.
@@ -47,6 +45,26 @@ pub enum GateStage {
 }
 
 impl StartGates {
+    /// The gates, by the path of the dependency.
+    pub fn gates(&self) -> &OrdMap<Path, StartGate> {
+        &self.gates
+    }
+
+    /// For each waiting child: the end of its backoff, and its gate.
+    pub fn waiting(&self) -> &OrdMap<Path, (Duration, Path)> {
+        &self.waiting
+    }
+
+    /// The waiting children of each gate in their order.
+    pub(crate) fn lines(&self) -> &OrdMap<Path, OrdSet<(Duration, Path)>> {
+        &self.lines
+    }
+
+    /// The times at which the rules must wake up, each with its member.
+    pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
+        &self.timers
+    }
+
     /// Replaces or removes a gate, and returns the former one.
     pub(crate) fn set_gate(&mut self, at: &Path, gate: Option<StartGate>) -> Option<StartGate> {
         let former = self.gates.remove(at);
@@ -58,6 +76,11 @@ impl StartGates {
             self.gates.insert(at.clone(), gate);
         }
         former
+    }
+
+    /// The gate of a dependency, for a change that leaves its timer alone. A missing gate begins `now`.
+    pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut StartGate {
+        self.gates.entry(at.clone()).or_insert_with(|| StartGate { since: now, ..StartGate::default() })
     }
 
     pub(crate) fn stop_timer(&mut self, at: &Path) {

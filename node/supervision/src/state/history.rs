@@ -17,12 +17,12 @@ pub(crate) const OVER_MEMORY: &str = "out of memory";
 impl Transition<'_> {
     /// Records what was decided about an ending.
     pub fn note(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
-        self.record(path, history_entry(cause, charged, payer, decision, self.wall));
+        self.record(path, history_entry(cause, charged, payer, decision, self.wall()));
     }
 
     /// Completes the record of an ending of a supervisor: an escalation stands there since it began.
     pub fn conclude(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
-        let wall = self.wall;
+        let wall = self.wall();
         match self.member(path).history.last_mut() {
             // An escalation has at least two levels, and nothing else is recorded between its beginning and its end.
             Some(last) if cause.levels.len() > 1 && last.cause == *cause => {

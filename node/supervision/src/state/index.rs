@@ -8,10 +8,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use imbl::{OrdMap, OrdSet};
+use need::RoomNeed;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
+use queue::NeedQueue;
 
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Cluster, Member, Supervisor};
 use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
 use crate::state::mailbox::Mailbox;
@@ -20,9 +23,8 @@ use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
 use crate::state::turns::leaves_in_turn;
+use crate::state::working_state::WorkingState;
 use crate::versions::RULES_4;
-use need::RoomNeed;
-use queue::NeedQueue;
 
 mod links;
 mod need;
@@ -48,7 +50,7 @@ pub(crate) struct Index {
     to_leave: OrdMap<Path, Ticket>,
     /// The same by what they need. Runs that move as one have one entry, at their supervisor.
     pub leaving: NeedQueue,
-    /// The supervisors of [`Cluster::apart`].
+    /// The supervisors of `PlacementQueue::apart`.
     pub apart: NeedQueue,
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
@@ -129,9 +131,9 @@ impl Index {
         self.due.is_empty()
             && self.to_leave.is_empty()
             && self.apart.lines().next().is_none()
-            && cluster.apart.is_empty()
+            && cluster.placement.apart().is_empty()
             && !cluster.nodes.values().any(|node| node.drained)
-            && (cluster.pending.is_empty() || !changed.iter().any(is_due))
+            && (cluster.placement.waiting().is_empty() || !changed.iter().any(is_due))
     }
 
     fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path>) {
@@ -154,7 +156,10 @@ impl Index {
 
             self.waiting.set(path, self.waiting_entry(cluster, path));
             let turn = || Ticket { yields: false, order: 0, path: path.clone() };
-            self.apart.set(path, cluster.apart.contains(path).then(|| (turn(), RoomNeed::to_gather(cluster, path))));
+            self.apart.set(
+                path,
+                cluster.placement.apart().contains(path).then(|| (turn(), RoomNeed::to_gather(cluster, path))),
+            );
         }
     }
 
@@ -201,7 +206,7 @@ fn is_refused(member: &Member) -> bool {
 
 /// The place in the queue of a child or group that waits for room and for no timer.
 fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
-    let pending = (!cluster.pending.is_empty()).then(|| cluster.pending_at(path))??;
+    let pending = (!cluster.placement.waiting().is_empty()).then(|| cluster.pending_at(path))??;
     (!cluster.timers.contains(&(pending.not_before, path.clone()))).then_some(pending.order)
 }
 
@@ -229,65 +234,81 @@ fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     Some(Ticket { yields: is_temporary, order: path.depth() as u64, path: path.clone() })
 }
 
+/// The members whose index entries may be out of date.
+#[derive(Default)]
+pub(crate) struct StaleEntries {
+    /// The members that have changed since the queues were updated.
+    unindexed: Vec<Path>,
+    /// The members that have changed since the last search among siblings.
+    unsearched: Vec<Path>,
+}
+
 impl Transition<'_> {
     /// Notes that the indexes have to look at a member again.
     pub fn reindex(&mut self, path: &Path) {
-        if !self.cluster.rollouts.scopes.is_empty() || !self.cluster.gates.gates.is_empty() {
-            self.to_pace.insert(path.clone());
+        if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.gates.gates().is_empty() {
+            self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }
-        for changed in [&mut self.unindexed, &mut self.unsearched] {
+        for changed in [&mut self.stale.unindexed, &mut self.stale.unsearched] {
             if !changed.iter().rev().take(2).any(|recent| recent == path) {
                 changed.push(path.clone());
             }
         }
     }
 
+    /// Notes that the node of these runs was drained or undrained.
+    pub fn reindex_runs(&mut self, runs: Vec<Path>) {
+        self.stale.unindexed.extend(runs);
+    }
+
     /// Notes that an operator stopped or started a member. That changes what the colocated supervisors below it need.
     pub fn reindex_below(&mut self, top: &Path) {
         let index = &self.cluster.index;
-        self.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
+        self.stale.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
     }
 
     /// Notes that a group takes down other members than before. A run that its group stops does not wait to leave a drained node.
     pub fn reindex_leaving(&mut self, group: &Path) {
         let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
-        self.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
+        self.stale.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
     /// Notes that the runs which have to leave a drained node may no longer have to, or may need other room.
     pub fn reindex_drained(&mut self) {
-        self.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
-        self.unindexed.extend(self.cluster.index.turns.leavers.iter().cloned());
+        self.stale.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
+        self.stale.unindexed.extend(self.cluster.index.turns.leavers().iter().cloned());
     }
 
     /// Brings the indexes of members up to date.
     pub fn update_index(&mut self) {
         self.update_candidates();
-        if self.unindexed.is_empty() {
+        if self.stale.unindexed.is_empty() {
             return;
         }
-        let mut turns = std::mem::take(&mut self.cluster.index.turns);
-        turns.update(self.cluster, self.unindexed.iter());
-        self.cluster.index.turns = turns;
-        if self.cluster.index.stays_empty(self.cluster, &self.unindexed) {
-            return self.unindexed.clear();
+        let mut turns = std::mem::take(&mut self.cluster.0.index.turns);
+        turns.update(&self.cluster, self.stale.unindexed.iter());
+        self.cluster.0.index.turns = turns;
+        if self.cluster.index.stays_empty(&self.cluster, &self.stale.unindexed) {
+            return self.stale.unindexed.clear();
         }
-        let mut index = std::mem::take(&mut self.cluster.index);
-        index.update(self.cluster, std::mem::take(&mut self.unindexed).iter());
-        self.cluster.index = index;
+        let mut index = std::mem::take(&mut self.cluster.0.index);
+        index.update(&self.cluster, std::mem::take(&mut self.stale.unindexed).iter());
+        self.cluster.0.index = index;
+    }
+}
+
+impl WorkingState<'_> {
+    /// Must follow each change of the failed starts of a process.
+    pub fn update_refused(&mut self, path: &Path) {
+        if self.member(path).is_some_and(is_refused) {
+            self.0.index.refused.insert(path.clone());
+        } else if self.0.index.refused.contains(path) {
+            self.0.index.refused.remove(path);
+        }
     }
 }
 
 impl Cluster {
-    /// Must follow each change of the failed starts of a process.
-    pub(crate) fn update_refused(&mut self, path: &Path) {
-        if self.member(path).is_some_and(is_refused) {
-            self.index.refused.insert(path.clone());
-        } else if self.index.refused.contains(path) {
-            self.index.refused.remove(path);
-        }
-    }
-
     /// Brings the index of trials up to date for one mailbox.
     pub(crate) fn update_trials(&mut self, mailbox: &Path) {
         self.index.update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));

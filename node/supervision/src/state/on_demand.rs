@@ -59,10 +59,15 @@ pub struct TaskDeadlines {
     /// The deadline of each task.
     pub of: OrdMap<Path, Duration>,
     /// Derived from `of`.
-    pub(crate) timers: OrdSet<(Duration, Path)>,
+    timers: OrdSet<(Duration, Path)>,
 }
 
 impl TaskDeadlines {
+    /// The times at which the rules must wake up, each with its member.
+    pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
+        &self.timers
+    }
+
     pub(crate) fn set(&mut self, root: Path, deadline: Duration) {
         self.remove(&root);
         self.timers.insert((deadline, root.clone()));

@@ -23,7 +23,7 @@ impl Cluster {
         let mut needed = self.named_in_after(path);
         let has_passed = |job: &Path| self.process(path).is_some_and(|process| process.passed_jobs.contains(job));
         needed.retain(|job| !has_passed(job) || !self.is_job(job));
-        if let Some(replacement) = self.rollouts.processes.get(path).or_else(|| self.part_of_old_spare(path)) {
+        if let Some(replacement) = self.rollouts.processes().get(path).or_else(|| self.part_of_old_spare(path)) {
             needed.retain(|dependency| !replacement.excused.contains(dependency));
         }
         needed
@@ -36,7 +36,7 @@ impl Cluster {
 
     /// A spare worker of the old version has no part in the update. It needs what the old workers need.
     fn part_of_old_spare(&self, path: &Path) -> Option<&Replacement> {
-        if self.rollouts.processes.is_empty() {
+        if self.rollouts.processes().is_empty() {
             return None;
         }
         let spare = self.process(path).filter(|process| process.is_spare)?;
@@ -99,8 +99,8 @@ impl Cluster {
     fn is_tried_by_a_restart(&self, worker: &Path) -> bool {
         let turns = &self.index.turns;
         !turns.is_idle()
-            && (turns.spares.contains(worker)
-                || pool_of(self, worker).is_some_and(|pool| within(&turns.restarts, pool).next().is_some()))
+            && (turns.spares().contains(worker)
+                || pool_of(self, worker).is_some_and(|pool| within(turns.restarts(), pool).next().is_some()))
     }
 
     /// The key `count` of the pool at `path`.

@@ -14,14 +14,12 @@ use crate::state::subtree::entries_within;
 /// All unfinished rolling updates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollouts {
-    /// The updates by their scope, which is the member that has the key `update`.
-    pub scopes: OrdMap<Path, Rollout>,
-    /// The processes that these updates replace.
-    pub processes: OrdMap<Path, Replacement>,
+    scopes: OrdMap<Path, Rollout>,
+    processes: OrdMap<Path, Replacement>,
     /// The processes of each scope by their stage. Derived from `processes`.
-    pub(crate) queues: OrdMap<Path, RolloutQueues>,
+    queues: OrdMap<Path, RolloutQueues>,
     /// Derived from `scopes`.
-    pub(crate) timers: OrdSet<(Duration, Path)>,
+    timers: OrdSet<(Duration, Path)>,
 }
 
 /// One rolling update.
@@ -121,6 +119,26 @@ impl RolloutQueues {
 }
 
 impl Rollouts {
+    /// The updates by their scope, which is the member that has the key `update`.
+    pub fn scopes(&self) -> &OrdMap<Path, Rollout> {
+        &self.scopes
+    }
+
+    /// The processes that these updates replace.
+    pub fn processes(&self) -> &OrdMap<Path, Replacement> {
+        &self.processes
+    }
+
+    /// The processes of each scope by their stage.
+    pub(crate) fn queues(&self) -> &OrdMap<Path, RolloutQueues> {
+        &self.queues
+    }
+
+    /// The times at which the rules must wake up, each with its member.
+    pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
+        &self.timers
+    }
+
     /// How far a process is, if an update covers it.
     pub fn stage(&self, path: &Path) -> Option<ReplacementStage> {
         self.processes.get(path).map(|replacement| replacement.stage)

@@ -43,10 +43,3 @@ fn use_one_of<const N: usize>(spec: &mut Arc<ProcessSpec>, known: [Option<&Arc<P
         *spec = Arc::clone(equal);
     }
 }
-
-/// The last comparison of two process specs. The workers of a pool share a spec of up to 64 KiB, which is compared only once.
-#[derive(Default)]
-pub(crate) struct Compared {
-    pub specs: Option<[Arc<ProcessSpec>; 2]>,
-    pub keys: Vec<String>,
-}

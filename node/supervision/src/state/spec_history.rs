@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::Cluster;
 use crate::state::subtree::entries_within;
+use crate::state::working_state::WorkingState;
 
 /// The specs that are kept of each tree, including the current one.
 pub const SPECS_KEPT: usize = 10;
@@ -31,6 +32,40 @@ pub struct KeptSpec {
     pub restored_because: Option<String>,
 }
 
+impl WorkingState<'_> {
+    pub fn edit_current_spec(&mut self, tree: &TreeName, edit: impl FnMut(&mut KeptSpec)) {
+        self.0.spec_history.get_mut(tree).into_iter().flatten().filter(|kept| kept.is_current).for_each(edit);
+    }
+
+    /// Adds a spec that is about to replace the current one.
+    pub fn keep_spec(&mut self, spec: &Arc<TreeSpec>, wall: u64) {
+        let mut all = self.specs_of(&spec.name);
+        let current = all.iter().find(|kept| kept.is_current);
+        let previous = current.and_then(|kept| if kept.is_complete { Some(kept.number) } else { kept.previous });
+        let number = all.last().map_or(1, |newest| newest.number + 1);
+        if all.len() >= SPECS_KEPT {
+            // However many broken specs follow it, the last complete one stays.
+            all.remove(usize::from(Some(all[0].number) == previous));
+        }
+        all.push(KeptSpec { number, applied: Some(wall), previous, ..KeptSpec::first(spec.clone()) });
+        self.0.spec_history.insert(spec.name.clone(), all);
+        self.make_current(&spec.name, number);
+    }
+
+    pub fn make_current(&mut self, tree: &TreeName, number: u64) {
+        for kept in self.0.spec_history.get_mut(tree).into_iter().flatten() {
+            (kept.is_current, kept.restored_because) = (kept.number == number, None);
+        }
+    }
+
+    /// Marks the current spec of a tree as complete if no update of that tree is left.
+    pub fn note_completion(&mut self, tree: &TreeName) {
+        if entries_within(self.rollouts.scopes(), &Path::root(tree)).next().is_none() {
+            self.edit_current_spec(tree, |kept| kept.is_complete = true);
+        }
+    }
+}
+
 impl Cluster {
     /// Every spec that a tree has or can return to.
     pub fn kept_specs(&self) -> impl Iterator<Item = &Arc<TreeSpec>> {
@@ -46,38 +81,6 @@ impl Cluster {
 
     pub(crate) fn current_spec(&self, tree: &TreeName) -> Option<&KeptSpec> {
         self.spec_history.get(tree)?.iter().find(|kept| kept.is_current)
-    }
-
-    pub(crate) fn edit_current_spec(&mut self, tree: &TreeName, edit: impl FnMut(&mut KeptSpec)) {
-        self.spec_history.get_mut(tree).into_iter().flatten().filter(|kept| kept.is_current).for_each(edit);
-    }
-
-    /// Adds a spec that is about to replace the current one.
-    pub(crate) fn keep_spec(&mut self, spec: &Arc<TreeSpec>, wall: u64) {
-        let mut all = self.specs_of(&spec.name);
-        let current = all.iter().find(|kept| kept.is_current);
-        let previous = current.and_then(|kept| if kept.is_complete { Some(kept.number) } else { kept.previous });
-        let number = all.last().map_or(1, |newest| newest.number + 1);
-        if all.len() >= SPECS_KEPT {
-            // However many broken specs follow it, the last complete one stays.
-            all.remove(usize::from(Some(all[0].number) == previous));
-        }
-        all.push(KeptSpec { number, applied: Some(wall), previous, ..KeptSpec::first(spec.clone()) });
-        self.spec_history.insert(spec.name.clone(), all);
-        self.make_current(&spec.name, number);
-    }
-
-    pub(crate) fn make_current(&mut self, tree: &TreeName, number: u64) {
-        for kept in self.spec_history.get_mut(tree).into_iter().flatten() {
-            (kept.is_current, kept.restored_because) = (kept.number == number, None);
-        }
-    }
-
-    /// Marks the current spec of a tree as complete if no update of that tree is left.
-    pub(crate) fn note_completion(&mut self, tree: &TreeName) {
-        if entries_within(&self.rollouts.scopes, &Path::root(tree)).next().is_none() {
-            self.edit_current_spec(tree, |kept| kept.is_complete = true);
-        }
     }
 }
 

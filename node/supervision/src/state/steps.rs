@@ -37,9 +37,19 @@ impl Transition<'_> {
         self.work = 0;
     }
 
+    /// Counts work towards the limit of this step.
+    pub fn count_work(&mut self, units: usize) {
+        self.work += units;
+    }
+
+    /// The work of this step so far.
+    pub fn work_done(&self) -> usize {
+        self.work
+    }
+
     /// Whether further work must wait for the next step.
     pub fn is_step_over(&self) -> bool {
-        is_over(self.work, self.cluster)
+        is_over(self.work, &self.cluster)
     }
 }
 

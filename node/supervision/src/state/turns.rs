@@ -67,15 +67,15 @@ pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool 
 
 /// The workers of a pool that are on trial in an update which has not halted.
 pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
-    let scope = entries_within(&cluster.rollouts.processes, pool).next().map(|(_, replacement)| &replacement.scope);
-    let scope = scope.filter(|scope| cluster.rollouts.scopes.get(*scope).is_some_and(|one| one.halted.is_none()));
-    let queue = scope.and_then(|scope| cluster.rollouts.queues.get(scope)).into_iter().flat_map(|all| &all.on_trial);
+    let scope = entries_within(cluster.rollouts.processes(), pool).next().map(|(_, replacement)| &replacement.scope);
+    let scope = scope.filter(|scope| cluster.rollouts.scopes().get(*scope).is_some_and(|one| one.halted.is_none()));
+    let queue = scope.and_then(|scope| cluster.rollouts.queues().get(scope)).into_iter().flat_map(|all| &all.on_trial);
     queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
 }
 
 /// The workers that take up the turns of a pool. It lists at most `most`.
 pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
-    let away = &cluster.index.turns.away;
+    let away = cluster.index.turns.away();
     let silent = cluster.nodes.values().flat_map(|node| node.sessions.values()).filter(|session| session.silent);
     let unreachable = silent.flat_map(|session| within(&session.assigned, pool));
     let unreachable = unreachable.filter(|path| *path != pool && cluster.run(path).is_some_and(Run::serves));
@@ -138,7 +138,7 @@ pub(crate) fn has_dependent_on_its_node(cluster: &Cluster, path: &Path) -> bool 
 
 /// The spec of a worker that an update has not replaced yet and that is known to work, with its part in that update.
 pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'c Arc<ProcessSpec>, &'c Replacement)> {
-    let mut workers = entries_within(&cluster.rollouts.processes, pool);
+    let mut workers = entries_within(cluster.rollouts.processes(), pool);
     let (path, part) =
         workers.find(|(_, part)| matches!(part.stage, ReplacementStage::Outdated { is_unproven: false, .. }))?;
     Some((&cluster.process(path)?.spec, part))

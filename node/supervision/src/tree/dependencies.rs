@@ -39,13 +39,13 @@ pub(crate) fn advance_gates(change: &mut Transition<'_>, changed: &BTreeSet<Path
         keeper.sort_in(path);
         let cluster = &keeper.change.cluster;
         let related = upwards(path).chain(cluster.dependencies(path));
-        keeper.to_advance.extend(related.filter(|at| cluster.gates.gates.contains_key(at)));
+        keeper.to_advance.extend(related.filter(|at| cluster.gates.gates().contains_key(at)));
     }
     while let Some(at) = keeper.to_advance.pop_first() {
-        let Some(mut gate) = keeper.change.cluster.gates.set_gate(&at, None) else { continue };
+        let Some(mut gate) = keeper.change.cluster.records().gates.set_gate(&at, None) else { continue };
         gate.wake = keeper.advance(&at, &mut gate);
-        let gates = &mut keeper.change.cluster.gates;
-        if gate.scout.is_some() || gates.lines.contains_key(&at) {
+        let gates = keeper.change.cluster.records().gates;
+        if gate.scout.is_some() || gates.lines().contains_key(&at) {
             gates.set_gate(&at, Some(gate));
         }
     }
@@ -58,7 +58,7 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
     }
     // Children often notice an outage before Pando does. Only the first of them pays, and then each scout that fails.
     let Stage::Ready { at: started, .. } = run.stage else { return None };
-    let began_later = |needed: &Path| cluster.gates.gates.get(needed).is_some_and(|gate| gate.since > started);
+    let began_later = |needed: &Path| cluster.gates.gates().get(needed).is_some_and(|gate| gate.since > started);
     let shared = cluster.dependencies(path).into_iter().find(began_later)?;
     Some(format!("nobody: other children that depend on {shared} are restarting too"))
 }
@@ -81,7 +81,7 @@ impl Gatekeeper<'_, '_> {
 
     /// Puts a child into the line in which it belongs, if any.
     fn sort_in(&mut self, child: &Path) {
-        let (now, former) = (self.change.now(), self.change.cluster.gates.leave(child));
+        let (now, former) = (self.change.now(), self.change.cluster.records().gates.leave(child));
         self.to_advance.extend(former.iter().map(|(_, gate)| gate.clone()));
         let Some(run) = self.change.cluster.run(child).filter(|run| run.is_gated()) else { return };
         let (not_before, has_crashed) = (run.since.saturating_add(run.delay), former.is_none() && !run.delay.is_zero());
@@ -89,8 +89,8 @@ impl Gatekeeper<'_, '_> {
         let same = former.map(|(_, gate)| gate).filter(|gate| needs.contains(gate));
         let after_delay = needs.first().filter(|_| not_before > now).cloned();
         let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
-        let gates = &mut self.change.cluster.gates;
-        let gate = gates.gates.entry(at.clone()).or_insert_with(|| StartGate { since: now, ..StartGate::default() });
+        let gates = self.change.cluster.records().gates;
+        let gate = gates.open(&at, now);
         gate.is_proven &= !has_crashed;
         if gate.scout.take_if(|(scout, ..)| scout == child).is_some() {
             gate.opens = not_before.min(now + SCOUT_RUNS); // The next scout must not skip the backoff.
@@ -106,10 +106,10 @@ impl Gatekeeper<'_, '_> {
             (gate.scout, gate.is_proven) = (None, false);
             return None;
         }
-        let mut batch = self.change.cluster.gates.lines.get(at).map_or(0, |line| line.len() / LONG_LINE);
+        let mut batch = self.change.cluster.gates.lines().get(at).map_or(0, |line| line.len() / LONG_LINE);
         loop {
-            let (not_before, child) = match scout_succeeds_at(self.change.cluster, gate) {
-                Some(then) if then > now => match better_scout(self.change.cluster, at, gate) {
+            let (not_before, child) = match scout_succeeds_at(&self.change.cluster, gate) {
+                Some(then) if then > now => match better_scout(&self.change.cluster, at, gate) {
                     Some((not_before, child)) if not_before <= now => (not_before, child),
                     later => return Some(later.map_or(then, |(not_before, _)| then.min(not_before))),
                 },
@@ -122,7 +122,7 @@ impl Gatekeeper<'_, '_> {
             if turn > now || self.change.is_step_over() {
                 return Some(turn.max(now + NEXT_STEP));
             }
-            self.change.work += CHILD;
+            self.change.count_work(CHILD);
             if self.missing(&child).is_some() {
                 self.sort_in(&child);
                 continue;
@@ -140,7 +140,7 @@ impl Gatekeeper<'_, '_> {
     }
 
     fn let_pass(&mut self, child: &Path) {
-        self.change.cluster.gates.leave(child);
+        self.change.cluster.records().gates.leave(child);
         let cluster = &self.change.cluster;
         // Each run of a job is new work, so it waits for other jobs again.
         let mut jobs = cluster.dependencies(child);
@@ -160,7 +160,7 @@ fn better_scout(cluster: &Cluster, at: &Path, gate: &StartGate) -> Option<(Durat
     if !has_hung(scout) || cluster.healthy_run(scout).is_some() {
         return None;
     }
-    cluster.gates.lines.get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
+    cluster.gates.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
 }
 
 /// When the others may follow the scout. It is `None` if there is no scout, or if its run has ended.

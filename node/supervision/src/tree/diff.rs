@@ -11,7 +11,7 @@ use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSp
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
 use crate::state::queries::is_held_or_removed;
-use crate::state::sharing::Compared;
+use crate::state::spec_change::Compared;
 use crate::state::subtree::{upwards, within};
 use crate::tree::jobs::{keeps_spec, restarts_job};
 use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};

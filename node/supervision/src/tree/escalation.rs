@@ -46,7 +46,7 @@ impl Transition<'_> {
             Budget::Spent { crashes, within } => {
                 let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
                 earlier.pop(); // The last is the cause itself.
-                Err(Escalation { message: crashes_in(self.cluster, crashes, within), cause, earlier })
+                Err(Escalation { message: crashes_in(&self.cluster, crashes, within), cause, earlier })
             }
         }
     }
@@ -82,7 +82,7 @@ impl Transition<'_> {
         // Here and not where it is restarted: a root is not, nor is one that is temporary.
         *self.member(path).endings.entry(CauseClass::Escalated).or_default() += 1;
         let payer = "its own budget is spent".to_owned();
-        self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall) });
+        self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall()) });
         self.stop_supervisor(path, Then::Fail(outer));
     }
 
@@ -125,7 +125,7 @@ impl Transition<'_> {
         if is_over {
             let has_ended =
                 |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
-            let names = listed(self.cluster, children.iter().map(|id| path.child(id)).filter(has_ended));
+            let names = listed(&self.cluster, children.iter().map(|id| path.child(id)).filter(has_ended));
             let mut cause = escalated(&path, format!("significant children ended: {names}"));
             cause.class = CauseClass::AutoShutdown;
             self.stop_supervisor(&path, Then::End(chain(cause)));
@@ -152,14 +152,14 @@ impl Transition<'_> {
             member.delays = 0;
             member.at_cap = 0;
         }
-        if is_paid_for(self.cluster, parent) {
+        if is_paid_for(&self.cluster, parent) {
             let payer = "nobody: its group restarts already, and that is paid for".to_owned();
             let wait = self.unpaid_delay(path);
             self.conclude(path, &cause, false, payer, group_decision(path, wait));
             return self.restart_group(parent, path, wait, true);
         }
         match self.charge(parent, path, cause.clone()) {
-            Ok(payer) if is_group(self.cluster, parent) => {
+            Ok(payer) if is_group(&self.cluster, parent) => {
                 let wait = self.next_delay(path, &cause);
                 self.conclude(path, &cause, true, payer, group_decision(path, wait));
                 self.restart_group(parent, path, wait, true);
@@ -169,7 +169,7 @@ impl Transition<'_> {
                 self.conclude(path, &cause, true, payer, format!("starts again after {}", human(wait)));
                 let until = self.now().saturating_add(wait);
                 self.supervisor(path).phase = SupervisorPhase::Delayed { until };
-                self.cluster.timers.insert((until, path.clone()));
+                self.cluster.records().timers.insert((until, path.clone()));
             }
             Err(_) if self.cluster.is_isolated(path) => {
                 self.supervisor(parent).window.forgive(path);

@@ -14,7 +14,7 @@ use crate::tree::specs::new_body;
 impl Transition<'_> {
     /// Starts the postponed members of each tree whose last removed member has ended.
     pub fn start_postponed(&mut self) {
-        while let Some(root) = self.to_hand_over.pop_first() {
+        while let Some(root) = self.agenda.next_tree_to_start() {
             if within(&self.cluster.index.removed, &root).next().is_some()
                 || !entries_within(&self.cluster.members, &root).any(|(_, member)| member.is_postponed())
             {
@@ -25,7 +25,7 @@ impl Transition<'_> {
             postponed.iter().for_each(|path| self.member(path).handover = None);
             for path in postponed {
                 let parent = path.parent().and_then(|parent| self.cluster.supervisor(&parent));
-                if parent.is_some_and(Supervisor::is_up) && is_startable(self.cluster, &path) {
+                if parent.is_some_and(Supervisor::is_up) && is_startable(&self.cluster, &path) {
                     self.start_in_turn(&path);
                 }
             }
@@ -36,7 +36,7 @@ impl Transition<'_> {
     pub fn finish_conversion(&mut self, path: &Path, former: Member) {
         let Some(child) = self.cluster.child_spec(path).cloned() else { return };
         let member = Member { removed: false, handover: Some(Handover::Postponed), body: new_body(&child), ..former };
-        self.cluster.members.insert(path.clone(), member.into());
+        self.insert_member(path, member);
         self.put_child(path, &child);
         self.forgive(path);
         self.set_down(path, DownReason::Supervisor);

@@ -65,18 +65,17 @@ impl Transition<'_> {
 
     fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
         self.job(path).occasion = Some(Occasion { time, failures: 0 });
-        self.member(path).forget_failures();
-        self.unsettled.insert(path.clone());
+        self.member_for_review(path).forget_failures();
         self.wait_for_place(path, after);
     }
 
     /// A time of a job's schedule has come.
     pub fn job_is_due(&mut self, path: &Path, time: u64) {
-        self.work += CHILD;
-        if !self.cluster.is_job(path) || is_held_or_removed(self.cluster, path) || self.job(path).paused {
+        self.count_work(CHILD);
+        if !self.cluster.is_job(path) || is_held_or_removed(&self.cluster, path) || self.job(path).paused {
             return;
         }
-        let obstacle = obstacle(self.cluster, path);
+        let obstacle = obstacle(&self.cluster, path);
         let job = self.job(path);
         job.last_times = [job.last_times[1], time];
         job.skipped += u64::from(obstacle.is_some());
@@ -90,7 +89,7 @@ impl Transition<'_> {
 
     /// Does what an operator asks of a job.
     pub fn change_job(&mut self, path: &Path, action: JobAction) -> Result<Vec<Difference>, Rejection> {
-        known(self.cluster, path)?;
+        known(&self.cluster, path)?;
         let refusal = |why: String| Err(Rejection::WrongState { path: path.clone(), why });
         if !self.cluster.is_job(path) {
             return refusal(
@@ -98,7 +97,7 @@ impl Transition<'_> {
             );
         }
         if action == JobAction::Run {
-            if let Some(why) = obstacle(self.cluster, path) {
+            if let Some(why) = obstacle(&self.cluster, path) {
                 return refusal(format!(
                     "cannot run now, because {why}: `pando explain {path}` says what it waits for"
                 ));
@@ -129,7 +128,7 @@ impl Transition<'_> {
         self.cancel_timeout(path);
         let Some(deadline) = deadline.map(|at| at.max(self.now() + NEXT_STEP)) else { return };
         self.job(path).deadline = Some(deadline);
-        self.cluster.timers.insert((deadline, path.clone()));
+        self.cluster.records().timers.insert((deadline, path.clone()));
     }
 
     /// Takes the timeout of a run away. Returns whether there was one.
@@ -137,7 +136,7 @@ impl Transition<'_> {
         let deadline = self.cluster.process(path).and_then(|process| process.job.as_ref()?.deadline);
         let Some(deadline) = deadline else { return false };
         self.job(path).deadline = None;
-        self.cluster.timers.remove(&(deadline, path.clone()));
+        self.cluster.records().timers.remove(&(deadline, path.clone()));
         true
     }
 
@@ -171,7 +170,7 @@ impl Transition<'_> {
             .of_jobs(root)
             .map(|(id, one)| (id.mailbox.clone(), (id.clone(), one.clone())))
             .collect();
-        old.values().for_each(|(id, _)| self.cluster.timetable.remove(id));
+        old.values().for_each(|(id, _)| self.cluster.records().timetable.remove(id));
         for (path, spec) in tree.into_iter().flat_map(TreeSpec::cron_jobs) {
             let known = old.remove(&path);
             let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
@@ -180,12 +179,12 @@ impl Transition<'_> {
                 Some((same, known)) if same == id => known.position.clone(),
                 // An edited expression must not repeat a time that an earlier leader with a faster clock has fired.
                 other => {
-                    let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall);
+                    let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall());
                     SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }
                 }
             };
             let schedule = Schedule { spec: spec.clone(), position, last: None, lacks_room: false };
-            self.cluster.timetable.insert(id, Arc::new(schedule));
+            self.cluster.records().timetable.insert(id, Arc::new(schedule));
         }
         // A later schedule must not begin paused.
         for path in old.keys() {

@@ -7,6 +7,7 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Hold, ProcessPhase, RunPlan, StopReason, Supervisor, SupervisorPhase, Then, Wish,
 };
@@ -21,16 +22,16 @@ use crate::versions::{RULES_4, RULES_7};
 impl Transition<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        known(self.cluster, path)?;
+        known(&self.cluster, path)?;
         self.reindex_below(path);
-        if has_failed(self.cluster, path) {
+        if has_failed(&self.cluster, path) {
             let why = format!(
                 "has failed: `pando explain {path}` says why; `pando restart {path}` clears it and starts it afresh"
             );
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
         let was_held = self.member(path).is_held();
-        let awaits_its_time = self.cluster.is_cron_job(path) && goes_on(self.cluster, path);
+        let awaits_its_time = self.cluster.is_cron_job(path) && goes_on(&self.cluster, path);
         if !was_held && (!self.member(path).is_down() || awaits_its_time) {
             return Ok(retry_failed_below(self, path));
         }
@@ -58,25 +59,23 @@ impl Transition<'_> {
             self.end_delay_of_group(path);
         }
         self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was started by an operator"));
-        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Started)])
+        Ok(vec![start_difference(&self.cluster, path, DifferenceKind::Started)])
     }
 
     /// Stops a member until it is started again.
     pub fn operator_stop(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        known(self.cluster, path)?;
+        known(&self.cluster, path)?;
         self.reindex_below(path);
-        if has_failed(self.cluster, path) {
+        if has_failed(&self.cluster, path) {
             let why = format!(
                 "has failed and runs nothing: `pando restart {path}` starts it afresh, `pando delete {path}` removes it"
             );
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
-        let member = self.member(path);
-        if member.is_held() {
+        if self.member(path).is_held() {
             return Ok(Vec::new());
         }
-        member.hold = Hold::Stopped;
-        self.unsettled.insert(path.clone());
+        self.member_for_review(path).hold = Hold::Stopped;
         self.release_places_below(path);
         self.mail().worker_replaced(path);
         match &mut self.member(path).body {
@@ -102,7 +101,7 @@ impl Transition<'_> {
 
     /// Stops a member as [`Self::operator_stop`] does, and marks it as dangerous to start.
     pub fn quarantine(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        known(self.cluster, path)?;
+        known(&self.cluster, path)?;
         let differences = self.operator_stop(path)?;
         if std::mem::replace(&mut self.member(path).hold, Hold::Quarantined) != Hold::Quarantined {
             self.event(
@@ -117,7 +116,7 @@ impl Transition<'_> {
 
     /// Stops and starts a member, with an empty budget and base backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        known(self.cluster, path)?;
+        known(&self.cluster, path)?;
         if self.cluster.is_cron_job(path) {
             let why = format!(
                 "is a cron job, so it cannot be restarted: `pando job run {path}` runs it now, and `pando kill {path}` ends a run"
@@ -135,7 +134,7 @@ impl Transition<'_> {
             return Ok(differences);
         }
         self.restart_now(path);
-        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Restarted)])
+        Ok(vec![start_difference(&self.cluster, path, DifferenceKind::Restarted)])
     }
 
     /// Lets the workers that serve wait for their turn, if `path` is a pool with `update` or one of its workers.
@@ -155,7 +154,7 @@ impl Transition<'_> {
                 self.restart_now(worker);
             }
         }
-        self.to_turn.insert(pool);
+        self.agenda.add(FollowUp::OfferTurn(pool));
         Some(vec![Difference {
             at_once: Some(policy.at_once),
             ..Difference::new(path.clone(), DifferenceKind::Restarted)

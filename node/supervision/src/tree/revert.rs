@@ -27,7 +27,7 @@ pub(crate) fn revert(
     leftover: Leftover,
     sizes: PoolSizes,
 ) -> Result<Vec<Difference>, Rejection> {
-    let KeptSpec { number, spec, .. } = spec_to_restore(change.cluster, tree, to)?;
+    let KeptSpec { number, spec, .. } = spec_to_restore(&change.cluster, tree, to)?;
     let mut spec = spec.as_ref().clone();
     if let Some(current) = change.cluster.trees.get(tree).filter(|_| sizes == PoolSizes::Kept) {
         spec.keep_sizes_of(current);

@@ -60,7 +60,7 @@ pub(crate) fn plan_rollouts(
     let RolloutPlanner { mut plan, queued, .. } = planner;
     differences.retain(|one| !queued.contains(&one.path));
     for (scope, rollout) in &plan.scopes {
-        let was_halted = cluster.rollouts.scopes.get(scope).is_some_and(|former| former.halted.is_some());
+        let was_halted = cluster.rollouts.scopes().get(scope).is_some_and(|former| former.halted.is_some());
         if was_halted && rollout.halted.is_none() && plan.started.insert(scope.clone()) {
             differences.push(Difference {
                 keys: vec!["update".into()],
@@ -73,8 +73,8 @@ pub(crate) fn plan_rollouts(
 
 /// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
 pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
-    let runs = |scope: &Path| cluster.rollouts.scopes.get(scope).is_some_and(|rollout| rollout.halted.is_none());
-    let proven = entries_within(&cluster.rollouts.processes, pool)
+    let runs = |scope: &Path| cluster.rollouts.scopes().get(scope).is_some_and(|rollout| rollout.halted.is_none());
+    let proven = entries_within(cluster.rollouts.processes(), pool)
         .filter(|(path, one)| !runs(&one.scope) && !cluster.rollouts.is_unproven(path));
     if proven.filter_map(|(path, _)| path.index()).min().is_none_or(|first| first < count) {
         return Ok(());
@@ -110,7 +110,7 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
     if origin != SpecOrigin::Apply {
         policies.extend(current.policies.update.clone());
         policies
-            .extend(entries_within(&cluster.rollouts.scopes, &root).map(|(at, rollout)| (at.clone(), rollout.policy)));
+            .extend(entries_within(cluster.rollouts.scopes(), &root).map(|(at, rollout)| (at.clone(), rollout.policy)));
     }
     policies
 }
@@ -156,7 +156,7 @@ impl RolloutPlanner<'_> {
             Work::Supervisor(_) => return,
         };
         let is_same = cluster.wanted_spec(at) == Some(new);
-        let covered = || entries_within(&cluster.rollouts.processes, at).map(|(path, _)| path);
+        let covered = || entries_within(cluster.rollouts.processes(), at).map(|(path, _)| path);
         let is_rolling = !is_same || covered().next().is_some();
         // A pool that only grows during an update gets workers of the version that is known to work.
         // One that replaces a single process, or the other way round, is created later and always gets the new spec.
@@ -211,16 +211,16 @@ impl RolloutPlanner<'_> {
         let former = Some(&self.cluster.rollouts).filter(|_| self.origin == SpecOrigin::Scale);
         let is_revert = matches!(self.origin, SpecOrigin::Revert(_));
         self.plan.scopes.entry(scope.clone()).or_insert_with(|| {
-            let same = former.and_then(|former| former.scopes.get(scope).cloned());
+            let same = former.and_then(|former| former.scopes().get(scope).cloned());
             same.unwrap_or(Rollout { policy, is_revert, halted: None, wake: None })
         });
         let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
         let mut replacement = Replacement::new(scope.clone(), order, stage);
-        if let Some(known) = former.and_then(|former| former.processes.get(&path)) {
+        if let Some(known) = former.and_then(|former| former.processes().get(&path)) {
             (replacement.relapses, replacement.unready_runs) = (known.relapses, known.unready_runs);
         }
         if self.cluster.follows(RULES_7) && matches!(stage, ReplacementStage::Outdated { .. }) {
-            replacement.excused = self.excused_dependencies(&path, self.cluster.rollouts.processes.get(&path));
+            replacement.excused = self.excused_dependencies(&path, self.cluster.rollouts.processes().get(&path));
         }
         self.plan.processes.insert(path, replacement);
     }
@@ -246,8 +246,8 @@ impl RolloutPlanner<'_> {
 
     /// The stage of a process that the new spec does not restart. If its update had halted, its trial begins again.
     fn carry_over(&self, path: &Path, on_trial: ReplacementStage) -> Option<ReplacementStage> {
-        let Replacement { scope, stage, .. } = self.cluster.rollouts.processes.get(path)?;
-        let retries = self.origin != SpecOrigin::Scale && self.cluster.rollouts.scopes.get(scope)?.halted.is_some();
+        let Replacement { scope, stage, .. } = self.cluster.rollouts.processes().get(path)?;
+        let retries = self.origin != SpecOrigin::Scale && self.cluster.rollouts.scopes().get(scope)?.halted.is_some();
         match stage {
             ReplacementStage::Outdated { .. } => None,
             ReplacementStage::OnTrial { .. } if retries => Some(on_trial),

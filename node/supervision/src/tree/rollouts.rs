@@ -20,6 +20,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, Otherwise, UpdatePolicy, Work};
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, DownReason, Hold, Member, Run, Stage};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_to_run;
@@ -45,7 +46,7 @@ const MAX_CHAIN: usize = 64;
 
 /// Replaces the updates of a tree with those that were planned for its new spec.
 pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: RolloutPlan) {
-    change.cluster.rollouts.remove_tree(root);
+    change.cluster.records().rollouts.remove_tree(root);
     for (path, mut replacement) in plan.processes {
         let is_outdated = matches!(replacement.stage, ReplacementStage::Outdated { .. });
         if !is_outdated
@@ -57,38 +58,37 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
             start_if_wanted(change, &path);
         }
         if matches!(replacement.stage, ReplacementStage::OnTrial { .. }) {
-            replacement.old_run = replaced_run(change.cluster, &path);
+            replacement.old_run = replaced_run(&change.cluster, &path);
         }
-        change.cluster.rollouts.set_process(&path, replacement);
-        change.to_pace.insert(path);
+        change.set_replacement(&path, replacement);
     }
     for (scope, rollout) in plan.scopes {
         if plan.started.contains(&scope) {
-            let total = quantity(change.cluster, change.cluster.rollouts.queues[&scope].total(), "process[|es]");
+            let total = quantity(&change.cluster, change.cluster.rollouts.queues()[&scope].total(), "process[|es]");
             let text = format!("the update of {scope} begins: {total}, {} at a time", rollout.policy.at_once);
             change.event(EventKind::UpdateStarted, Some(&scope), None, text);
         }
-        change.cluster.rollouts.set_scope(&scope, Some(rollout));
+        change.cluster.records().rollouts.set_scope(&scope, Some(rollout));
     }
     change.cluster.note_completion(&root.tree());
 }
 
 /// Takes a spawned child that goes away out of its update.
 pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
-    let Some(scope) = change.cluster.rollouts.remove_process(path) else { return };
-    if running(change.cluster, &scope).is_some() {
-        change.to_pace.insert(scope);
-    } else if change.cluster.rollouts.queues[&scope].total() == 0 {
-        change.cluster.rollouts.remove(&scope);
+    let Some(scope) = change.cluster.records().rollouts.remove_process(path) else { return };
+    if running(&change.cluster, &scope).is_some() {
+        change.agenda.add(FollowUp::AdvanceWaits(scope));
+    } else if change.cluster.rollouts.queues()[&scope].total() == 0 {
+        change.cluster.records().rollouts.remove(&scope);
     }
 }
 
 /// Halts the update of a spawned child that has failed in its new version and is about to be forgotten.
 pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
-    if let Some(Replacement { scope, stage, .. }) = change.cluster.rollouts.processes.get(path).cloned()
+    if let Some(Replacement { scope, stage, .. }) = change.cluster.rollouts.processes().get(path).cloned()
         && !matches!(stage, ReplacementStage::Outdated { .. })
         && change.cluster.member(path).is_some_and(has_given_up)
-        && let Some(rollout) = running(change.cluster, &scope).cloned()
+        && let Some(rollout) = running(&change.cluster, &scope).cloned()
     {
         fail(change, &scope, rollout, format!("{path} has failed and is gone"), false);
     }
@@ -99,16 +99,17 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     let mut scopes = BTreeSet::new();
     for path in changed {
         let rollouts = &change.cluster.rollouts;
-        scopes.extend(rollouts.scopes.contains_key(path).then(|| path.clone()));
-        scopes.extend(rollouts.processes.get(path).map(|replacement| replacement.scope.clone()));
+        scopes.extend(rollouts.scopes().contains_key(path).then(|| path.clone()));
+        scopes.extend(rollouts.processes().get(path).map(|replacement| replacement.scope.clone()));
         review(change, path);
     }
     for scope in scopes {
         let wake = advance(change, &scope);
-        change.cluster.rollouts.set_timer(&scope, wake);
+        change.cluster.records().rollouts.set_timer(&scope, wake);
         // The end of a trial frees a turn, and a pool may no longer need its spare workers.
         let turns = &change.cluster.index.turns;
-        change.to_turn.extend(within(&turns.spares, &scope).cloned().chain(within(&turns.due, &scope).cloned()));
+        let takers = within(turns.spares(), &scope).chain(within(turns.due(), &scope));
+        change.agenda.add_each(FollowUp::OfferTurn, takers.cloned());
     }
 }
 
@@ -116,11 +117,11 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
 fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     let now = change.now();
     loop {
-        let policy = running(change.cluster, scope)?.policy;
-        let queues = change.cluster.rollouts.queues.get(scope)?;
+        let policy = running(&change.cluster, scope)?.policy;
+        let queues = change.cluster.rollouts.queues().get(scope)?;
         let has_room = queues.on_trial.len() < policy.at_once as usize;
         let next =
-            queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| first_needed(change.cluster, scope, path));
+            queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| first_needed(&change.cluster, scope, path));
         match (queues.on_trial.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
@@ -130,14 +131,15 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
             }
             (_, Some(next)) => {
                 if !has_turn(change, &next, policy) {
-                    let trial = change.cluster.rollouts.queues.get(scope).and_then(|queues| queues.on_trial.get_min());
+                    let trial =
+                        change.cluster.rollouts.queues().get(scope).and_then(|queues| queues.on_trial.get_min());
                     return trial.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
                 }
                 replace(change, &next, policy);
             }
             (Some((due, _)), None) => return Some(due),
             (None, None) => {
-                change.cluster.rollouts.remove(scope);
+                change.cluster.records().rollouts.remove(scope);
                 change.cluster.note_completion(&scope.tree());
                 change.event(
                     EventKind::UpdateFinished,
@@ -147,13 +149,13 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
                 );
             }
         }
-        change.work += CHILD;
+        change.count_work(CHILD);
     }
 }
 
 /// Whether the pool of an outdated process can do without it. Its drains and restarts go first.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
-    let Some(pool) = pool_of(change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
+    let Some(pool) = pool_of(&change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
         return true;
     };
     change.take_turns(&pool);
@@ -162,7 +164,7 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
         return true;
     }
     change.cluster.supervisor(&pool).is_some_and(|pool| pool.rests_until.is_none())
-        && busy_workers(change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
+        && busy_workers(&change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
         && change.provide_spares(&pool, policy.extra)
 }
 
@@ -174,8 +176,8 @@ fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
 
 /// A run has ended with this class. It counts against its update if it was new and never ready.
 pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
-    let cluster = &mut *change.cluster;
-    let Some(known) = cluster.rollouts.processes.get(path).filter(|_| cluster.follows(RULES_7)) else { return };
+    let cluster = &*change.cluster;
+    let Some(known) = cluster.rollouts.processes().get(path).filter(|_| cluster.follows(RULES_7)) else { return };
     let is_new = matches!(known.stage, ReplacementStage::OnTrial { .. }) && known.old_run != Some(run.incarnation);
     if !is_new || running(cluster, &known.scope).is_none() || cluster.missing_dependency(path).is_some() {
         return;
@@ -185,14 +187,15 @@ pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &
         (_, CauseClass::Crash | CauseClass::Unhealthy) => known.unready_runs + 1,
         _ => return,
     };
-    cluster.rollouts.set_process(path, Replacement { unready_runs, ..known.clone() });
+    let replacement = Replacement { unready_runs, ..known.clone() };
+    change.cluster.records().rollouts.set_process(path, replacement);
 }
 
 /// The process itself, unless it waits for a dependency that this update has yet to replace.
 fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     let outdated_dependency = |path: &Path| {
         let missing = cluster.missing_for_update(path)?;
-        let (found, _) = entries_within(&cluster.rollouts.processes, &missing).find(|(_, one)| {
+        let (found, _) = entries_within(cluster.rollouts.processes(), &missing).find(|(_, one)| {
             one.scope == *scope && matches!(one.stage, ReplacementStage::Outdated { is_down: true, .. })
         })?;
         Some(found.clone())
@@ -202,28 +205,28 @@ fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
 
 /// A run on trial has passed its liveness check, so it needs only `healthy_for` now. `run` is its state before that.
 pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
-    let Some(mut replacement) = change.cluster.rollouts.processes.get(path).cloned() else { return };
-    if let Some(Rollout { policy, .. }) = running(change.cluster, &replacement.scope)
+    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
+    if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
         && let (ReplacementStage::OnTrial { deadline, passes }, Stage::Ready { at, .. }) =
             (&mut replacement.stage, &run.stage)
     {
         let since = if run.failing.is_some() { change.now() } else { deadline.saturating_sub(policy.within).max(*at) };
         *passes = Some((run.incarnation, since + policy.healthy_for));
-        change.cluster.rollouts.set_process(path, replacement);
-        change.to_pace.insert(path.clone());
+        change.set_replacement(path, replacement);
     }
 }
 
 pub(super) fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
-    cluster.rollouts.scopes.get(scope).filter(|rollout| rollout.halted.is_none())
+    cluster.rollouts.scopes().get(scope).filter(|rollout| rollout.halted.is_none())
 }
 
 /// Gives an outdated process its new spec, just as a spec without `update` would.
 fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     // The new run waits for all its dependencies.
-    if let Some(known) = change.cluster.rollouts.processes.get(path).filter(|known| !known.excused.is_empty()).cloned()
+    if let Some(known) =
+        change.cluster.rollouts.processes().get(path).filter(|known| !known.excused.is_empty()).cloned()
     {
-        change.cluster.rollouts.set_process(path, Replacement { excused: BTreeSet::new(), ..known });
+        change.cluster.records().rollouts.set_process(path, Replacement { excused: BTreeSet::new(), ..known });
     }
     let before = change.cluster.clone();
     if let (Some(member), Some(old), Some(new)) = (before.member(path), before.process(path), before.wanted_spec(path))
@@ -236,27 +239,27 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
         }
         change.update_stop(path, new, &before);
         start_if_wanted(change, path);
-        change.room_changed = true;
+        change.agenda.add(FollowUp::OfferFreeSlots);
     }
-    let cluster = &mut *change.cluster;
+    let cluster = &*change.cluster;
     let [old_check, new_check] =
-        [&before, &*cluster].map(|state| state.process(path).map(|process| (&process.spec.alive, &process.spec.files)));
+        [&before, cluster].map(|state| state.process(path).map(|process| (&process.spec.alive, &process.spec.files)));
     let is_unaffected = cluster.healthy_run(path).is_some() && old_check == new_check;
     let stage = match is_unaffected || !is_to_run(cluster, path) {
         true => ReplacementStage::Passed,
         false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
     };
     let replacement =
-        Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes[path].clone() };
-    cluster.rollouts.set_process(path, replacement);
+        Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes()[path].clone() };
+    change.cluster.records().rollouts.set_process(path, replacement);
 }
 
 /// Brings the stage of a process up to date, and ends its update if it has failed.
 fn review(change: &mut Transition<'_>, path: &Path) {
-    let Some(mut replacement) = change.cluster.rollouts.processes.get(path).cloned() else { return };
-    let Some(rollout) = running(change.cluster, &replacement.scope).cloned() else { return };
-    let (failure, scope) = (judge(change.cluster, path, &mut replacement, rollout.policy), replacement.scope.clone());
-    change.cluster.rollouts.set_process(path, replacement);
+    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
+    let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else { return };
+    let (failure, scope) = (judge(&change.cluster, path, &mut replacement, rollout.policy), replacement.scope.clone());
+    change.cluster.records().rollouts.set_process(path, replacement);
     if let Some(what) = failure {
         let last = change.cluster.member(path).and_then(|member| member.last_cause()?.innermost());
         let last = last.filter(|cause| cause.class != CauseClass::Stopped);
@@ -360,14 +363,14 @@ fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
 /// Halts an update. Reverts its tree if the policy says so and `may_revert` is set.
 fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, may_revert: bool) {
     let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
-    change.cluster.rollouts.set_scope(scope, halted(why.clone()));
+    change.cluster.records().rollouts.set_scope(scope, halted(why.clone()));
     change.event(EventKind::UpdateHalted, Some(scope), None, format!("the update of {scope} has halted: {why}"));
     let tree = scope.tree();
     let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
     if rollout.policy.otherwise == Otherwise::Halt || !is_new || !may_revert {
         return;
     }
-    change.room_changed = true;
+    change.agenda.add(FollowUp::OfferFreeSlots);
     match revert(change, &tree, None, Leftover::Refuse, PoolSizes::Restored) {
         Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
         Err(refusal) => {
@@ -376,7 +379,11 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
                 Rejection::WrongState { path, why } => format!(": {path} {why}"),
                 _ => String::new(),
             };
-            change.cluster.rollouts.set_scope(scope, halted(format!("{why}, and the revert was refused{reason}")));
+            change
+                .cluster
+                .records()
+                .rollouts
+                .set_scope(scope, halted(format!("{why}, and the revert was refused{reason}")));
         }
     }
 }

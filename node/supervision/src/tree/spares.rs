@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::spec::{ChildSpec, ProcessSpec, Work};
 
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::queries::goes_on;
@@ -19,11 +20,13 @@ use crate::tree::specs::ensure_room_for;
 impl Transition<'_> {
     /// Starts the spare workers that a pool lacks, and returns whether all of them can stand in for other workers.
     pub fn provide_spares(&mut self, pool: &Path, extra: u32) -> bool {
-        let paths = spare_paths(self.cluster, pool, extra);
-        let Some(spec) = spec_of_spares(self.cluster, pool).filter(|_| !paths.is_empty()).cloned() else { return true };
+        let paths = spare_paths(&self.cluster, pool, extra);
+        let Some(spec) = spec_of_spares(&self.cluster, pool).filter(|_| !paths.is_empty()).cloned() else {
+            return true;
+        };
         let mut has_version = true;
         for path in &paths {
-            if self.cluster.member(path).is_none() && goes_on(self.cluster, pool) {
+            if self.cluster.member(path).is_none() && goes_on(&self.cluster, pool) {
                 self.add_spare(pool, path, &spec);
             }
             let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare())
@@ -33,18 +36,18 @@ impl Transition<'_> {
             }
             has_version &= is_right;
         }
-        has_version && missing_spare(self.cluster, pool, extra).is_none()
+        has_version && missing_spare(&self.cluster, pool, extra).is_none()
     }
 
     fn add_spare(&mut self, pool: &Path, path: &Path, spec: &Arc<ProcessSpec>) {
         let (Some(of_pool), Some(index)) = (self.cluster.child_spec(pool), path.index()) else { return };
-        if ensure_room_for(self.cluster, 1).is_err() {
+        if ensure_room_for(&self.cluster, 1).is_err() {
             return;
         }
         let child = ChildSpec { id: ChildId::index(index), work: Work::Process(spec.clone()), ..*of_pool };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
-        self.cluster.index.siblings.forget(pool);
+        self.cluster.records().index.siblings.forget(pool);
         self.supervisor(pool).children.push(child.id);
         self.report(path, None, EventFacts::SpareAdded);
         start_if_wanted(self, path);
@@ -52,14 +55,13 @@ impl Transition<'_> {
 
     /// A spare worker of the new version is the first one that an update tries.
     fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
-        let Some(scope) = unfinished_update(self.cluster, pool).cloned() else { return };
-        let Some(rollout) = running(self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
+        let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else { return };
+        let Some(rollout) = running(&self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
         else {
             return;
         };
         let stage = ReplacementStage::OnTrial { deadline: self.now() + rollout.policy.within, passes: None };
-        self.cluster.rollouts.set_process(spare, Replacement::new(scope, u32::MAX, stage));
-        self.to_pace.insert(spare.clone());
+        self.set_replacement(spare, Replacement::new(scope, u32::MAX, stage));
     }
 
     /// Removes the spare workers of a pool that stand in for nobody, and that no further turn can use.
@@ -67,11 +69,11 @@ impl Transition<'_> {
         self.update_index();
         let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
         let Some(supervisor) = cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool) else { return };
-        let spares: Vec<&Path> = within(&turns.spares, pool).collect();
+        let spares: Vec<&Path> = within(turns.spares(), pool).collect();
         if spares.is_empty() {
             return;
         }
-        let is_regular = |worker: &Path| !turns.spares.contains(worker);
+        let is_regular = |worker: &Path| !turns.spares().contains(worker);
         let stands_in = supervisor.rests_until.is_some()
             || busy_workers(cluster, pool, spares.len() as u32 + 1).into_iter().any(is_regular);
         let has_work = turns.waiting(pool).any(is_regular)
@@ -86,20 +88,20 @@ impl Transition<'_> {
             self.report(&spare, None, EventFacts::SpareRemoved);
             leave_rollout(self, &spare);
             self.remove(&spare, None);
-            self.room_changed = true; // Its group needs less room now, even if the spare had no place.
+            self.agenda.add(FollowUp::OfferFreeSlots); // Its group needs less room now, even if the spare had no place.
         }
     }
 }
 
 /// The scope of the update that has yet to replace a worker of this pool.
 fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Path> {
-    let mut workers = entries_within(&cluster.rollouts.processes, pool).map(|(_, replacement)| replacement);
+    let mut workers = entries_within(cluster.rollouts.processes(), pool).map(|(_, replacement)| replacement);
     workers.find(|one| matches!(one.stage, ReplacementStage::Outdated { .. })).map(|one| &one.scope)
 }
 
 /// The newest spec of a pool. If its update has halted, this is the spec of the workers that were left as they were.
 fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
-    let mut workers = entries_within(&cluster.rollouts.processes, pool).peekable();
+    let mut workers = entries_within(cluster.rollouts.processes(), pool).peekable();
     let has_halted = workers.peek().is_some_and(|(_, first)| running(cluster, &first.scope).is_none());
     let old = has_halted.then(|| workers.find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. })));
     old.flatten().and_then(|(path, _)| Some(&cluster.process(path)?.spec)).or_else(|| cluster.wanted_spec(pool))

@@ -9,6 +9,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, Pool, Work};
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Member};
 use crate::state::queries::is_to_run;
 use crate::state::transition::Transition;
@@ -28,22 +29,22 @@ impl Transition<'_> {
 
     fn spawn(&mut self, path: &Path, values: &ParameterValues) -> Result<Vec<Difference>, Rejection> {
         let parent = path.parent().unwrap_or_else(|| path.clone());
-        let (template, Pool { count, process, .. }) = open_template(self.cluster, &parent)?;
+        let (template, Pool { count, process, .. }) = open_template(&self.cluster, &parent)?;
         if let Some(why) = process.parameters().and_then(|parameters| mistake_in(values, parameters)) {
             return Err(Rejection::BadRequest(format!("{path} was not spawned: {why}")));
         }
         if self.cluster.member(path).is_some() {
-            return ensure_same(self.cluster, path, values).map(|()| Vec::new());
+            return ensure_same(&self.cluster, path, values).map(|()| Vec::new());
         }
         if self.cluster.supervisor(&parent).is_some_and(|supervisor| supervisor.children.len() >= *count as usize) {
             let why =
                 format!("has reached max_children = {count}: end a child with `pando despawn`, or raise that key");
             return Err(Rejection::WrongState { path: parent, why });
         }
-        ensure_room_for(self.cluster, 1)?;
+        ensure_room_for(&self.cluster, 1)?;
         let id: ChildId = path.name().parse().unwrap_or_else(|_| unreachable!("a path consists of legal names"));
         let child = ChildSpec { id, work: Work::Process(process.clone()), ..*template };
-        self.cluster.spawned.insert(path.clone(), Arc::new(values.clone()));
+        self.cluster.records().spawned.insert(path.clone(), Arc::new(values.clone()));
         self.add_spawned(path, child);
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Added)])
     }
@@ -58,11 +59,11 @@ impl Transition<'_> {
 
     fn despawn(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         if !path.parent().and_then(|parent| self.cluster.member(&parent)).is_some_and(Member::is_template) {
-            known(self.cluster, path)?;
+            known(&self.cluster, path)?;
             let why = format!("is not a spawned child: remove it from its spec, or stop it with `pando stop {path}`");
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
-        path.parent().map_or(Ok(()), |parent| refuse_every_node(self.cluster, &parent))?;
+        path.parent().map_or(Ok(()), |parent| refuse_every_node(&self.cluster, &parent))?;
         if self.cluster.member(path).is_none_or(|member| member.removed) {
             return Ok(Vec::new());
         }
@@ -74,9 +75,10 @@ impl Transition<'_> {
 
     /// Drops what the state keeps about a spawned child beside its member.
     pub fn forget_spawned(&mut self, path: &Path) {
-        self.cluster.spawned.remove(path);
-        self.nodes_changed |=
-            path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above));
+        self.cluster.records().spawned.remove(path);
+        if path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above)) {
+            self.agenda.add(FollowUp::MatchNodes);
+        }
         leave_rollout(self, path);
         self.event(EventKind::ChildGone, Some(path), None, format!("{path} is gone"));
     }

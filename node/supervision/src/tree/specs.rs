@@ -14,11 +14,13 @@ use crate::command::EventKind;
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::keeps_way_back;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
     SupervisorPhase, Then,
 };
 use crate::state::intensity::{Rate, Window};
+pub use crate::state::nearest::nearest;
 use crate::state::queries::is_down_for;
 use crate::state::sharing::share;
 use crate::state::subtree::{entries_within, upwards};
@@ -30,8 +32,6 @@ use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{RULES_4, RULES_5};
-
-pub use crate::state::nearest::nearest;
 
 /// Paths that a cluster can hold.
 pub const MAX_PATHS: usize = 100_000;
@@ -67,16 +67,17 @@ impl Transition<'_> {
         origin: SpecOrigin,
     ) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
-        refuse_before_its_rules(self.cluster, &spec)?;
-        let (mut differences, mut plan) = compare(self.cluster, &spec, origin)?;
+        refuse_before_its_rules(&self.cluster, &spec)?;
+        let (mut differences, mut plan) = compare(&self.cluster, &spec, origin)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
             self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
         }
         let added = differences.iter().filter(|difference| difference.what == DifferenceKind::Added).count();
-        ensure_room_for(self.cluster, added)?;
+        ensure_room_for(&self.cluster, added)?;
         if let Some(time) = spec.abandon_after() {
-            self.cluster.tasks.set(root.clone(), self.cluster.head.now + time);
+            let deadline = self.now() + time;
+            self.cluster.records().tasks.set(root.clone(), deadline);
         }
         if origin == SpecOrigin::Apply {
             self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
@@ -87,10 +88,13 @@ impl Transition<'_> {
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             return Ok(differences);
         }
-        share(&mut spec, self.cluster);
+        share(&mut spec, &self.cluster);
         let spec = Arc::new(spec);
         match origin {
-            SpecOrigin::Apply if is_new => self.cluster.keep_spec(&spec, self.wall),
+            SpecOrigin::Apply if is_new => {
+                let wall = self.wall();
+                self.cluster.keep_spec(&spec, wall);
+            }
             SpecOrigin::Apply | SpecOrigin::Scale => {
                 self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
             }
@@ -105,17 +109,13 @@ impl Transition<'_> {
                 );
             }
         }
-        let old = self.cluster.trees.insert(spec.name.clone(), spec.clone());
-        self.cluster.index.links.replace(old.as_deref(), Some(&spec));
-        self.nodes_changed = true;
-        self.cluster.index.ports.put(&spec);
+        self.insert_tree(&spec);
         let text =
-            format!("tree {} applied: {}", spec.name, quantity(self.cluster, differences.len(), "difference[|s]"));
+            format!("tree {} applied: {}", spec.name, quantity(&self.cluster, differences.len(), "difference[|s]"));
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
-        self.to_postpone =
-            differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
-        self.kept_back = std::mem::take(&mut plan.kept_back);
+        let postponed = differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
+        self.spec_change.begin(postponed, std::mem::take(&mut plan.kept_back));
         self.put_supervisor(&root, &spec.root, None);
         if let Some(before) = before {
             differences
@@ -123,12 +123,13 @@ impl Transition<'_> {
                 .filter(|one| one.at_once.is_none() && affects_placement(&one.keys))
                 .for_each(|one| self.refit(one, &before));
             self.update_stops(&root, &spec.root, &before);
-            self.to_hand_over.insert(root.clone());
+            self.agenda.add(FollowUp::StartPostponed(root.clone()));
         }
-        self.kept_back.clear();
+        self.spec_change.end();
         begin_rollouts(self, &root, plan);
         // Their dependencies may have changed.
-        self.to_pace.extend(entries_within(&self.cluster.gates.waiting, &root).map(|(path, _)| path.clone()));
+        let waiting = entries_within(self.cluster.gates.waiting(), &root).map(|(path, _)| path.clone());
+        self.agenda.add_each(FollowUp::AdvanceWaits, waiting);
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.put_job_schedules(&root, Some(&spec));
         self.start_root(&root);
@@ -140,7 +141,7 @@ impl Transition<'_> {
     /// Gives a pool another number of workers.
     pub fn scale(&mut self, pool: &Path, count: u32) -> Result<Vec<Difference>, Rejection> {
         if self.cluster.member(pool).is_none() {
-            return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(self.cluster, pool) });
+            return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(&self.cluster, pool) });
         }
         let is_pool = |path: &Path| self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
         // A converting member is about to be of the other kind.
@@ -164,7 +165,7 @@ impl Transition<'_> {
         if let Some(found) = pool_of(&mut spec.root, &root, pool) {
             found.count = count;
         }
-        ensure_old_version_stays(self.cluster, pool, count)?;
+        ensure_old_version_stays(&self.cluster, pool, count)?;
         self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Scale)
     }
 
@@ -242,7 +243,7 @@ impl Transition<'_> {
                 self.start_in_turn(below);
             }
         }
-        self.unsettled.insert(path.clone());
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
     }
 
     /// Adds or updates a child and everything below it.
@@ -259,7 +260,7 @@ impl Transition<'_> {
     /// Orders the children as in the spec, and returns the removed ones, which go last. A group restart that is under
     /// way still covers the same children.
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
-        self.cluster.index.siblings.forget(path);
+        self.cluster.records().index.siblings.forget(path);
         let supervisor = self.supervisor(path);
         if supervisor.children.iter().eq(spec.children.iter().map(|child| &child.id)) {
             return Vec::new();
@@ -299,7 +300,7 @@ impl Transition<'_> {
     }
 
     fn put_process(&mut self, path: &Path, child: &ChildSpec, spec: &Arc<ProcessSpec>) {
-        let spec = &self.kept_back.get(path).unwrap_or(spec).clone();
+        let spec = &self.spec_change.kept_back(path).unwrap_or(spec).clone();
         let Some(member) = self.cluster.member(path) else {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         };
@@ -314,8 +315,8 @@ impl Transition<'_> {
             self.update_own(path, child);
         }
         let Some(known) = self.cluster.process(path) else { return };
-        keys.extend(self.compared.keys(&known.spec, spec));
-        let restarts = !keys.is_empty() && needs_restart(self.cluster, known, spec, &keys);
+        keys.extend(self.spec_change.compared().keys(&known.spec, spec));
+        let restarts = !keys.is_empty() && needs_restart(&self.cluster, known, spec, &keys);
         if keeps_spec(known, spec) {
             return self.set_timeout(path); // It gets the rest of the new spec when its run ends.
         }
@@ -345,7 +346,7 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        let way_back = keeps_way_back(self.cluster, path).then(|| self.take_place(path)).flatten();
+        let way_back = keeps_way_back(&self.cluster, path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
@@ -379,8 +380,8 @@ impl Transition<'_> {
         if !std::mem::replace(&mut self.member(path).removed, false) {
             return false;
         }
-        self.cluster.index.removed.remove(path);
-        let handover = self.to_postpone.contains(path).then_some(Handover::Postponed);
+        self.cluster.records().index.removed.remove(path);
+        let handover = self.spec_change.is_postponed(path).then_some(Handover::Postponed);
         let member = self.member(path);
         if std::mem::replace(&mut member.handover, handover) != Some(Handover::Converting) {
             member.hold = Hold::None;
@@ -424,18 +425,16 @@ impl Transition<'_> {
             fatal_runs: None,
             operator: None,
             free_restarts: Default::default(),
-            handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
+            handover: self.spec_change.is_postponed(path).then_some(Handover::Postponed),
             exits: Default::default(),
         };
-        self.counted.clear();
-        self.reindex(path);
-        self.cluster.members.insert(path.clone(), Arc::new(member));
+        self.insert_member(path, member);
     }
 
     /// Stops a member and everything below it. The member is forgotten as soon as it is down.
     pub fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
-            let member = self.member(&below);
+            let member = self.member_for_review(&below);
             (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
             let is_spawned = member.is_spawned();
             if !matches!(member.body, Body::Process(Process { phase: ProcessPhase::Assigned(_), place: None, .. })) {
@@ -443,9 +442,8 @@ impl Transition<'_> {
                 self.release_place(&below);
             }
             if !is_spawned {
-                self.cluster.index.removed.insert(below.clone());
+                self.cluster.records().index.removed.insert(below.clone());
             }
-            self.unsettled.insert(below);
         }
         let member = self.member(path);
         if member.is_down() {
@@ -468,8 +466,8 @@ impl Transition<'_> {
             self.mail().refuse_to_lose_mail(&root, None)?;
         }
         self.mail().put_mailboxes(&root, None, leftover);
-        self.cluster.rollouts.remove_tree(&root);
-        self.cluster.tasks.remove(&root);
+        self.cluster.records().rollouts.remove_tree(&root);
+        self.cluster.records().tasks.remove(&root);
         self.put_job_schedules(&root, None);
         self.remove(&root, None);
         Ok(vec![Difference::new(root, DifferenceKind::Removed)])
@@ -478,29 +476,22 @@ impl Transition<'_> {
     /// Forgets a removed member that is down, and all below it; goes on with what waited for that.
     pub fn forget(&mut self, path: &Path) {
         self.release_places_below(path);
-        self.unsettled.insert(path.clone());
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let member = self.cluster.member(path);
         if !member.is_some_and(Member::is_spawned) {
-            self.to_hand_over.insert(Path::root(&path.tree()));
+            self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
         }
         let converting = member.filter(|member| member.is_converting()).cloned();
         for gone in self.cluster.walk(path) {
             self.mail().worker_gone(&gone);
-            self.counted.clear();
-            if self.cluster.members.remove(&gone).is_some_and(|member| member.is_spawned()) {
+            if self.cluster.member(&gone).is_some_and(Member::is_spawned) {
                 self.forget_spawned(&gone);
             }
-            self.cluster.index.removed.remove(&gone);
-            self.cluster.update_refused(&gone);
-            self.cluster.index.siblings.forget(&gone);
-            self.reindex(&gone);
+            self.remove_member(&gone);
         }
         let Some(parent) = path.parent() else {
             let tree = path.tree();
-            let old = self.cluster.trees.remove(&tree);
-            self.cluster.index.links.replace(old.as_deref(), None);
-            self.cluster.index.ports.remove(&tree);
-            self.cluster.spec_history.remove(&tree);
+            self.remove_tree(&tree);
             return self.event(EventKind::TreeDeleted, Some(path), None, format!("tree {tree} is gone"));
         };
         if let Some(former) = converting {

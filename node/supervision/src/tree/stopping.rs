@@ -6,6 +6,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
 use crate::placement::choice::has_place;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Pending, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
@@ -24,7 +25,7 @@ impl Transition<'_> {
         let (node, session) = (run.node.clone(), run.session);
         self.give_up_if_cut_off(path); // No stop waits for such a copy.
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
-        let moves = is_drained(self.cluster, &node) && has_place(self.view(), path);
+        let moves = is_drained(&self.cluster, &node) && has_place(self.view(), path);
         let reason = match reason {
             StopReason::Group if leaves => StopReason::Shutdown,
             StopReason::Group if moves => StopReason::Drain,
@@ -36,7 +37,9 @@ impl Transition<'_> {
         self.touch(&node, session);
         self.mail().worker_stops(path);
         // Who waited to be where this one runs may be free to go elsewhere.
-        self.room_changed |= colocated_by(self.cluster, path).is_some();
+        if colocated_by(&self.cluster, path).is_some() {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
     }
 
     /// Lets an unreachable run with `on_disconnect = "continue"` count as lost from the next step on.
@@ -65,9 +68,9 @@ impl Transition<'_> {
         };
         self.delay_group(path, delayed_until.saturating_sub(now));
         self.stop_waiting(path);
-        if is_held_or_removed(self.cluster, path) {
+        if is_held_or_removed(&self.cluster, path) {
             self.release_places_below(path);
-        } else if !is_taken_down_with(self.cluster, path) {
+        } else if !is_taken_down_with(&self.cluster, path) {
             self.release_new_places_below(path); // With its group it starts again.
         }
         let supervisor = self.supervisor(path);
@@ -79,7 +82,7 @@ impl Transition<'_> {
             }
         };
         supervisor.phase = SupervisorPhase::Stopping { was_up, then };
-        let side_by_side = stops_side_by_side(self.cluster, path);
+        let side_by_side = stops_side_by_side(&self.cluster, path);
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
             self.stand_down(&child);
@@ -120,7 +123,7 @@ impl Transition<'_> {
     /// Whether all children are down now; if not, the last that runs is being stopped.
     fn stop_children(&mut self, path: &Path) -> bool {
         while let Some(last) = self.find_child(path, Sought::LastUp) {
-            if !self.stop_child(&first_to_stop(self.cluster, path, last), StopReason::Supervisor) {
+            if !self.stop_child(&first_to_stop(&self.cluster, path, last), StopReason::Supervisor) {
                 return false;
             }
         }
@@ -187,7 +190,7 @@ impl Transition<'_> {
         if held {
             return self.set_down(path, DownReason::Held);
         }
-        if is_taken_down(self.cluster, path) {
+        if is_taken_down(&self.cluster, path) {
             return self.down_with_group(path); // Whatever was to follow: it starts again with its group.
         }
         // Taken down for a group that a new spec has put in another order, so that it does not take this one down any more.
@@ -203,12 +206,14 @@ impl Transition<'_> {
 
     /// Marks a member as down. Nothing at or below it runs any more.
     pub fn set_down(&mut self, path: &Path, reason: DownReason) {
-        self.unsettled.insert(path.clone());
-        let member = self.member(path);
+        let member = self.member_for_review(path);
         let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
             self.release_places_below(path); // It does not start again by itself, so nothing of it goes back.
-            self.room_changed |= colocated_by(self.cluster, path).is_some(); // What stays together needs less as a whole.
+            // What stays together needs less as a whole.
+            if colocated_by(&self.cluster, path).is_some() {
+                self.agenda.add(FollowUp::OfferFreeSlots);
+            }
         }
         let member = self.member(path);
         match &mut member.body {
@@ -223,7 +228,7 @@ impl Transition<'_> {
     /// Forgets when a delayed supervisor was to start.
     pub fn cancel_timer(&mut self, path: &Path) {
         if let SupervisorPhase::Delayed { until } = self.supervisor(path).phase {
-            self.cluster.timers.remove(&(until, path.clone()));
+            self.cluster.records().timers.remove(&(until, path.clone()));
         }
     }
 }

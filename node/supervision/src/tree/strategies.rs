@@ -18,6 +18,7 @@ use pando_protocol::spec::Restart;
 
 use crate::command::EventKind;
 use crate::placement::drained::keeps_way_back;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Cluster, DownReason, Group, Member, StopReason, Supervisor, SupervisorPhase};
 use crate::state::groups::{is_group, is_taken_down, stays_with};
 use crate::state::index::Sought;
@@ -66,7 +67,7 @@ impl Transition<'_> {
             Some(Group::Starting | Group::Settled) | None => {}
         }
         let Some(from) = children.tail(Some(first)).iter().next().cloned() else { return };
-        let taken = listed(self.cluster, children.tail(Some(first)).iter());
+        let taken = listed(&self.cluster, children.tail(Some(first)).iter());
         let text = format!("{path} restarts {taken}: {ended} {why}");
         self.stop_waiting(path);
         self.set_group(path, Group::TakingDown { from, not_before, charged });
@@ -80,7 +81,7 @@ impl Transition<'_> {
             return;
         }
         let earliest = self.now().saturating_add(owed);
-        let with = upwards(child).find(|with| is_taken_down(self.cluster, with));
+        let with = upwards(child).find(|with| is_taken_down(&self.cluster, with));
         let Some(parent) = with.and_then(|with| with.parent()) else { return };
         if let SupervisorPhase::Up { group: Group::TakingDown { not_before, .. }, .. } =
             &mut self.supervisor(&parent).phase
@@ -100,7 +101,9 @@ impl Transition<'_> {
         let earliest = |until: Duration| until.min(brake).max(now);
         let is_down = self.cluster.member(member).is_none_or(Member::is_down);
         match self.cluster.supervisor(&group).and_then(Supervisor::group).cloned() {
-            Some(Group::TakingDown { from, not_before, charged }) if is_down || is_taken_down(self.cluster, member) => {
+            Some(Group::TakingDown { from, not_before, charged })
+                if is_down || is_taken_down(&self.cluster, member) =>
+            {
                 let not_before = earliest(not_before);
                 self.set_group(&group, Group::TakingDown { from, not_before, charged });
             }
@@ -121,7 +124,7 @@ impl Transition<'_> {
 
     /// Starts a member that is down: at once, or in its turn where its supervisor starts its children in order.
     pub fn start_in_turn(&mut self, path: &Path) {
-        let Some(parent) = path.parent().filter(|parent| is_group(self.cluster, parent)) else {
+        let Some(parent) = path.parent().filter(|parent| is_group(&self.cluster, parent)) else {
             return self.start(path);
         };
         if !self.member(path).is_down() || self.member(path).removed {
@@ -159,7 +162,7 @@ impl Transition<'_> {
 
     /// Stops the last member that still runs; when there is none, the next generation may come.
     fn take_down(&mut self, path: &Path) {
-        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(self.cluster, last)) {
+        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(&self.cluster, last)) {
             if !self.stop_child(&last, StopReason::Group) {
                 return;
             }
@@ -167,13 +170,16 @@ impl Transition<'_> {
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
         };
-        self.room_changed |= stays_with(self.cluster, path).is_some(); // What stays together with these may move from here on.
+        // What stays together with these may move from here on.
+        if stays_with(&self.cluster, path).is_some() {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         let members: Vec<Path> = self.supervisor(path).taken_down().iter().map(|id| path.child(id)).collect();
         self.leave_what_refused(&members);
         for member in &members {
             self.revive(member);
         }
-        if is_group(self.cluster, path) {
+        if is_group(&self.cluster, path) {
             return self.await_generation(path, not_before, charged);
         }
         self.set_group(path, Group::Settled);
@@ -191,7 +197,7 @@ impl Transition<'_> {
         for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
             let place = self.cluster.process(&path).and_then(|process| process.place.as_ref());
             // A way back is used only where no other node can take it.
-            if place.is_some_and(|place| refused.contains(&place.node)) && !keeps_way_back(self.cluster, &path) {
+            if place.is_some_and(|place| refused.contains(&place.node)) && !keeps_way_back(&self.cluster, &path) {
                 self.release_place(&path);
             }
         }
@@ -227,7 +233,7 @@ impl Transition<'_> {
     /// Starts the first member that waits for its turn, once all before it are settled.
     fn start_next(&mut self, path: &Path) {
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
-            if is_startable(self.cluster, &next) {
+            if is_startable(&self.cluster, &next) {
                 self.start(&next);
             }
             return;

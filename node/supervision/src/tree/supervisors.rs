@@ -17,6 +17,7 @@ use pando_protocol::ids::Path;
 
 use crate::command::EventKind;
 use crate::placement::brake::brakes_of_a_start;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, DownReason, Group, Member, ProcessPhase, SupervisorPhase};
 use crate::state::groups::is_group;
 use crate::state::intensity::Window;
@@ -54,13 +55,12 @@ impl Transition<'_> {
     fn start_supervisor(&mut self, path: &Path) {
         self.cancel_timer(path);
         let since = self.now();
-        let supervisor = self.supervisor(path);
+        let supervisor = self.supervisor_for_review(path);
         supervisor.phase = SupervisorPhase::Up { since, group: Group::Settled };
         supervisor.window = Window::default();
         let children = supervisor.children.clone();
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));
-        self.unsettled.insert(path.clone());
-        self.room_changed = true; // What ended below it counts otherwise from here on for what has to move together.
+        self.agenda.add(FollowUp::OfferFreeSlots); // What ended below it counts otherwise from here on for what has to move together.
         for id in children.iter() {
             let child = self.member(&path.child(id));
             child.forget_failures();
@@ -68,10 +68,10 @@ impl Transition<'_> {
                 process.passed_jobs.clear();
             }
         }
-        if is_group(self.cluster, path) {
+        if is_group(&self.cluster, path) {
             return self.begin_group(path);
         }
-        let brakes = brakes_of_a_start(&mut self.cluster.head, children.len());
+        let brakes = brakes_of_a_start(self.cluster.records().head, children.len());
         for (id, brake) in children.iter().zip(brakes) {
             self.start_after(&path.child(id), brake);
         }

@@ -6,6 +6,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::TreeSpec;
 
 use crate::command::EventKind;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::Cluster;
 use crate::state::steps::CHILD;
 use crate::state::transition::Transition;
@@ -21,14 +22,15 @@ impl Transition<'_> {
         if !self.cluster.tasks.of.contains_key(&root) {
             return Err(Rejection::BeingDeleted(tree.clone()));
         }
-        self.cluster.tasks.set(root, self.cluster.head.now + time);
+        let deadline = self.now() + time;
+        self.cluster.records().tasks.set(root, deadline);
         Ok(())
     }
 
     /// Deletes a task that nobody waits for.
     pub fn abandon_task(&mut self, root: &Path) {
-        self.work += CHILD;
-        self.room_changed = true;
+        self.count_work(CHILD);
+        self.agenda.add(FollowUp::OfferFreeSlots);
         let text = format!("task {} is being deleted, because its client is gone", root.tree());
         self.event(EventKind::RemovalRequested, Some(root), None, text);
         // This fails only if the tree is gone already.

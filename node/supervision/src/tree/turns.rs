@@ -13,6 +13,7 @@ use pando_protocol::rejection::Rejection;
 
 use crate::placement::balance::may_move_alone;
 use crate::placement::fit::takes;
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
 use crate::state::groups::is_taken_down_with;
 use crate::state::queries::{goes_on, is_drained};
@@ -60,12 +61,12 @@ impl Transition<'_> {
 
     fn plan_move(&mut self, Move { path, from, to }: &Move) -> Option<Difference> {
         self.cluster.healthy_run(path).filter(|run| run.node == *from && from != to)?;
-        if !may_move_alone(self.cluster, path) || !self.cluster.nodes.contains_key(to) {
+        if !may_move_alone(&self.cluster, path) || !self.cluster.nodes.contains_key(to) {
             return None;
         }
         self.edit_plan(path, |plan| plan.wish = Some(Wish::Move));
         self.aim_at(path, to);
-        self.to_turn.insert(path.clone());
+        self.agenda.add(FollowUp::OfferTurn(path.clone()));
         Some(Difference::new(path.clone(), DifferenceKind::Moved))
     }
 
@@ -102,12 +103,11 @@ impl Transition<'_> {
                 self.edit_plan(path, |plan| plan.destination = Some(Destination { node: node.clone(), files }));
             }
         }
-        awaited_files(self.cluster, path).is_none()
+        awaited_files(&self.cluster, path).is_none()
     }
 
     /// Lets the pools take their turns that the changed members belong to, or that wait for them.
-    pub fn advance_turns(&mut self) {
-        let changed = std::mem::take(&mut self.to_turn);
+    pub fn advance_turns(&mut self, changed: &BTreeSet<Path>) {
         if !self.cluster.follows(RULES_7) {
             return;
         }
@@ -116,15 +116,18 @@ impl Transition<'_> {
             return;
         }
         let mut takers = BTreeSet::new();
-        for path in &changed {
+        for path in changed {
             match self.cluster.run(path).filter(|run| !run.serves()).and_then(Run::wish) {
                 Some(Wish::Restart) => self.stop_run(path, StopReason::Restart),
                 Some(Wish::Move) => self.edit_plan(path, |plan| *plan = RunPlan::default()),
                 None => {}
             }
             // A worker that no longer serves leaves a drained node without a turn.
-            self.room_changed |= self.cluster.index.is_leaving(path)
-                || self.cluster.dependents_of(path).any(|holder| self.cluster.index.has_planned_stop(holder));
+            if self.cluster.index.is_leaving(path)
+                || self.cluster.dependents_of(path).any(|holder| self.cluster.index.has_planned_stop(holder))
+            {
+                self.agenda.add(FollowUp::OfferFreeSlots);
+            }
             let pool = path.parent().filter(|above| self.cluster.supervisor(above).is_some_and(|pool| pool.is_pool));
             takers.insert(pool.unwrap_or_else(|| path.clone()));
         }
@@ -137,7 +140,7 @@ impl Transition<'_> {
     /// Offers a turn in every pool that has one to give.
     pub fn take_due_turns(&mut self) {
         self.update_index();
-        for at in &self.cluster.index.turns.due.clone() {
+        for at in &self.cluster.index.turns.due().clone() {
             if self.is_step_over() {
                 return self.pause_queue(NEXT_STEP);
             }
@@ -150,12 +153,12 @@ impl Transition<'_> {
         self.update_index();
         let turns = self.cluster.index.turns.clone();
         let rests = self.cluster.supervisor(at).is_some_and(|pool| pool.rests_until.is_some());
-        if !turns.due.contains(at) || rests || !goes_on(self.cluster, at) || is_taken_down_with(self.cluster, at) {
+        if !turns.due().contains(at) || rests || !goes_on(&self.cluster, at) || is_taken_down_with(&self.cluster, at) {
             return;
         }
-        let at_once = pace_of(self.cluster, at).at_once;
-        let mut free = at_once as usize - busy_workers(self.cluster, at, at_once).len();
-        for waiting in [&turns.restarts, &turns.leavers, &turns.moves] {
+        let at_once = pace_of(&self.cluster, at).at_once;
+        let mut free = at_once as usize - busy_workers(&self.cluster, at, at_once).len();
+        for waiting in [turns.restarts(), turns.leavers(), turns.moves()] {
             let mut skipped = 0;
             for path in within(waiting, at) {
                 if free == 0 {
@@ -173,17 +176,17 @@ impl Transition<'_> {
 
     fn offer_turn(&mut self, path: &Path) -> Offer {
         let Some(run) = self.cluster.healthy_run(path).cloned() else { return Offer::Dropped };
-        match own_obstacle(self.cluster, path) {
+        match own_obstacle(&self.cluster, path) {
             Some(Obstacle::Dependent(_)) => return Offer::BlockedOnItsNode,
             Some(_) => return Offer::Blocked,
             None => {}
         }
-        let is_leaving = is_drained(self.cluster, &run.node) && may_move_alone(self.cluster, path);
+        let is_leaving = is_drained(&self.cluster, &run.node) && may_move_alone(&self.cluster, path);
         let place = match (run.wish(), run.destination()) {
             _ if is_leaving && let Ok(place) = self.choose_node_once(path) => Some(place),
             (Some(Wish::Restart), _) => None,
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
-                let process = self.cluster.process(path).filter(|_| may_move_alone(self.cluster, path));
+                let process = self.cluster.process(path).filter(|_| may_move_alone(&self.cluster, path));
                 let known = self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(known, one)));
                 let Some(session) = known.and_then(|known| known.current) else {
                     self.edit_plan(path, |plan| *plan = RunPlan::default());
@@ -197,22 +200,24 @@ impl Transition<'_> {
         if !has_files || !self.has_stand_in(path) {
             return Offer::Blocked;
         }
-        self.work += CHILD;
+        self.count_work(CHILD);
         let Some((node, session)) = place else {
             self.stop_run(path, StopReason::Restart);
             return Offer::Taken;
         };
         self.reserve(path, node, session);
         // Temporary members of its group may have stayed on the drained node only for its sake.
-        self.room_changed |= is_leaving;
+        if is_leaving {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
         self.stop_run(path, if is_leaving { StopReason::Drain } else { StopReason::Rebalance });
         Offer::Taken
     }
 
     fn has_stand_in(&mut self, worker: &Path) -> bool {
-        let Some(pool) = pool_of(self.cluster, worker).cloned() else { return true };
-        self.cluster.index.turns.spares.contains(worker)
-            || self.provide_spares(&pool, pace_of(self.cluster, &pool).extra)
+        let Some(pool) = pool_of(&self.cluster, worker).cloned() else { return true };
+        self.cluster.index.turns.spares().contains(worker)
+            || self.provide_spares(&pool, pace_of(&self.cluster, &pool).extra)
     }
 
     /// A worker has become ready. If others wait for their turn, it must first stay so for `healthy_for`.
@@ -221,11 +226,11 @@ impl Transition<'_> {
         if turns.is_idle() {
             return;
         }
-        let pool = turn_taker(self.cluster, worker);
-        let time = pace_of(self.cluster, &pool).healthy_for;
-        let is_awaited = turns.waiting(&pool).chain(within(&turns.spares, &pool)).next().is_some();
+        let pool = turn_taker(&self.cluster, worker);
+        let time = pace_of(&self.cluster, &pool).healthy_for;
+        let is_awaited = turns.waiting(&pool).chain(within(turns.spares(), &pool)).next().is_some();
         // An update judges its own workers.
-        let is_updated = on_trial(self.cluster, &pool).any(|other| other == worker);
+        let is_updated = on_trial(&self.cluster, &pool).any(|other| other == worker);
         if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
             self.supervisor(&pool).rests_until = Some(self.now() + time);
         }

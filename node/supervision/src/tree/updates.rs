@@ -35,8 +35,8 @@ impl Transition<'_> {
         }
         let may_move = matches!(run.stopping, None | Some(StopReason::Update))
             && self.member(path).restart != Restart::Temporary
-            && goes_on(self.cluster, path)
-            && !is_taken_down_with(self.cluster, path)
+            && goes_on(&self.cluster, path)
+            && !is_taken_down_with(&self.cluster, path)
             && !self.cluster.is_unreachable(&run);
         if may_move
             && old.spec.place.spread != spec.place.spread
@@ -66,7 +66,7 @@ impl Transition<'_> {
     pub fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
         let Some(old) = before.process(path).map(|process| &process.spec) else { return };
         if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
-            && !self.kept_back.contains_key(path)
+            && self.spec_change.kept_back(path).is_none()
             && before.run(path).is_some_and(|run| run.stopping.is_none())
             && let ProcessPhase::Assigned(run) = &mut self.process(path).phase
         {

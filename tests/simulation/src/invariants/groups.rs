@@ -81,7 +81,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
 
 /// A member of what stays together has no room beside the others, and another node could take all of them.
 pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Cluster) -> Result<(), Broken> {
-    for (_, path) in &cluster.pending {
+    for (_, path) in cluster.placement.waiting() {
         let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
         let Some(by) = stays_with(cluster, path).filter(|_| is_due) else { continue };
         if let Some(node) = could_move_to(cluster, &by) {
@@ -92,7 +92,7 @@ pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Clus
 }
 
 pub(super) fn what_is_apart_and_could_be_together_is_on_its_way(cluster: &Cluster) -> Result<(), Broken> {
-    match cluster.apart.iter().find_map(|by| Some((by, could_move_to(cluster, by)?))) {
+    match cluster.placement.apart().iter().find_map(|by| Some((by, could_move_to(cluster, by)?))) {
         Some((by, node)) => Err(format!("{by} is apart while {node} could take all of it")),
         None => Ok(()),
     }
@@ -132,7 +132,7 @@ fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
 }
 
 pub(super) fn no_group_is_pending_while_places_for_all_of_it_exist(cluster: &Cluster) -> Result<(), Broken> {
-    for (_, path) in &cluster.pending {
+    for (_, path) in cluster.placement.waiting() {
         let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
         if cluster.supervisor(path).is_none() || !is_due {
             continue;
@@ -149,7 +149,7 @@ pub(super) fn no_group_is_pending_while_places_for_all_of_it_exist(cluster: &Clu
 pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_back_to(
     cluster: &Cluster,
 ) -> Result<(), Broken> {
-    for (_, path) in &cluster.pending {
+    for (_, path) in cluster.placement.waiting() {
         let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
         if cluster.supervisor(path).is_none() || !is_due {
             continue;

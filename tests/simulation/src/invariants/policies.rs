@@ -25,17 +25,18 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
                 cluster.rollouts.stage(path)
             ));
         }
-        if cluster.run(path).is_some_and(Run::is_gated) && !cluster.gates.waiting.contains_key(path) {
+        if cluster.run(path).is_some_and(Run::is_gated) && !cluster.gates.waiting().contains_key(path) {
             return Err(format!("{path} is gated and stands in no line"));
         }
     }
-    for (path, (_, at)) in &cluster.gates.waiting {
-        let goes_on = cluster.gates.gates.get(at).is_some_and(|gate| gate.wake.is_some());
+    for (path, (_, at)) in cluster.gates.waiting() {
+        let goes_on = cluster.gates.gates().get(at).is_some_and(|gate| gate.wake.is_some());
         if !cluster.run(path).is_some_and(Run::is_gated) || (!goes_on && cluster.missing_dependency(path).is_none()) {
             return Err(format!("{path} waits for {at} without a reason"));
         }
     }
-    if let Some((scope, _)) = cluster.rollouts.scopes.iter().find(|(_, one)| one.halted.is_some() == one.wake.is_some())
+    if let Some((scope, _)) =
+        cluster.rollouts.scopes().iter().find(|(_, one)| one.halted.is_some() == one.wake.is_some())
     {
         return Err(format!("the update of {scope} must either have halted or have a timer"));
     }
@@ -50,19 +51,19 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
 
 pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let has_new_spec = after.events.since(before.head.next_event).any(|event| event.kind.as_str() == "tree_applied");
-    for (path, new) in after.rollouts.processes.iter().filter(|_| !has_new_spec) {
+    for (path, new) in after.rollouts.processes().iter().filter(|_| !has_new_spec) {
         let has_new_node = |process: &Process| process.spec.on_every_node && before.rollouts.stage(path).is_none();
         if after.process(path).is_some_and(|process| process.is_spare || has_new_node(process)) {
             continue;
         }
-        let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes.get(&new.scope)) else {
+        let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes().get(&new.scope)) else {
             return Err(format!("{path} joins an update without a new spec"));
         };
         if rollout.halted.is_some() && old != new.stage {
             return Err(format!("{path} goes from {old:?} to {:?} in a halted update", new.stage));
         }
         // A process that had passed may have to move for this one, and is then on trial again.
-        let on_trial = after.rollouts.processes.iter().filter(|(other, one)| {
+        let on_trial = after.rollouts.processes().iter().filter(|(other, one)| {
             let had_passed = !is_outdated(before, other)
                 && before.healthy_run(other).is_some()
                 && after.healthy_run(other).is_none();

@@ -499,7 +499,7 @@ fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> R
     // The first turn of an update is in the step that applies the spec.
     let has_new_spec =
         |path: &Path| before.process(path).map(|one| &one.spec) != after.process(path).map(|one| &one.spec);
-    if after.rollouts.processes.keys().any(|path| has_its_turn(before, after, path) || has_new_spec(path)) {
+    if after.rollouts.processes().keys().any(|path| has_its_turn(before, after, path) || has_new_spec(path)) {
         return Ok(());
     }
     for (path, member, process) in processes(after) {

@@ -25,8 +25,8 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 use crate::command::EventKind;
 use crate::mail::context::Mail;
 use crate::mail::{Accusation, Attempt, DeadLetter, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
+use crate::state::agenda::{FollowUp, Ruling};
 use crate::state::cluster::{Run, StopReason};
-use crate::state::transition::Ruling;
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,9 +206,14 @@ impl Mail<'_> {
                 false => "none of the messages that it worked on crashed a worker alone",
             };
             let pending = several_text(at, name);
-            self.effects.rulings.push(Ruling { worker, pending, is_for_budget: !explained, text: text.into() });
+            self.agenda.add(FollowUp::NamePayer(Ruling {
+                worker,
+                pending,
+                is_for_budget: !explained,
+                text: text.into(),
+            }));
         } else if !explained {
-            self.effects.late_charges.push((worker, cause));
+            self.agenda.add(FollowUp::ChargeLate(worker, cause));
         }
     }
 
@@ -294,12 +299,12 @@ impl Mail<'_> {
         }
         let id = mailbox.messages[number].content.shown_id(number);
         let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
-        self.effects.rulings.push(Ruling {
+        self.agenda.add(FollowUp::NamePayer(Ruling {
             worker: worker.clone(),
             pending,
             is_for_budget: payer == Payer::Worker,
             text,
-        });
+        }));
     }
 
     /// A message is about to leave the queue, so each undecided crash on it gets its payer.

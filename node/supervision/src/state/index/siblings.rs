@@ -14,6 +14,7 @@ use crate::state::cluster::{Cluster, Group};
 use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};
 use crate::state::transition::Transition;
+use crate::state::working_state::WorkingState;
 
 /// For so few children, a plain search is cheaper than keeping candidates.
 const FEW: usize = 12;
@@ -73,9 +74,9 @@ impl Candidates {
     }
 }
 
-impl Cluster {
+impl WorkingState<'_> {
     /// The last child of a supervisor at or below which something runs under a session that shuts down.
-    pub(crate) fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
+    pub fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
         let (children, runs) = (self.supervisor(path)?.children.clone(), self.session(node, id)?.assigned.clone());
         let all = || {
             within(&runs, path)
@@ -83,7 +84,7 @@ impl Cluster {
                 .filter_map(|run| children.position(name_below(run, path)?))
                 .collect()
         };
-        let candidates = self.index.siblings.shutdowns.entry(path.clone()).or_default().entry(id).or_insert_with(all);
+        let candidates = self.0.index.siblings.shutdowns.entry(path.clone()).or_default().entry(id).or_insert_with(all);
         loop {
             let child = children.at(*candidates.get_max()?).map(|id| path.child(id));
             if child.as_ref().is_some_and(|child| within(&runs, child).next().is_some()) {
@@ -92,7 +93,9 @@ impl Cluster {
             candidates.remove_max();
         }
     }
+}
 
+impl Cluster {
     /// Searches the children of a supervisor between two commands. Reports use this: it takes the candidates and leaves them as they are.
     pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
         let children = &self.supervisor(path)?.children;
@@ -118,7 +121,7 @@ impl Transition<'_> {
         self.update_candidates();
         let key = (path.clone(), sought);
         let mut candidates =
-            self.cluster.index.siblings.searches.remove(&key).unwrap_or_else(|| children.positions().collect());
+            self.cluster.0.index.siblings.searches.remove(&key).unwrap_or_else(|| children.positions().collect());
         let found = loop {
             let next = if sought == Sought::LastUp { candidates.get_max() } else { candidates.get_min() };
             let Some(&position) = next else { break None };
@@ -128,7 +131,7 @@ impl Transition<'_> {
             }
             candidates.remove(&position);
         };
-        self.cluster.index.siblings.searches.insert(key, candidates);
+        self.cluster.0.index.siblings.searches.insert(key, candidates);
         found
     }
 
@@ -136,15 +139,19 @@ impl Transition<'_> {
         let depends_on_children = sought == Sought::FirstUnsettled
             && self.cluster.supervisor(child).is_some_and(|below| below.group() == Some(&Group::Settled))
             && self.cluster.member(child).is_some_and(|member| !member.removed);
-        if depends_on_children { self.find_child(child, sought).is_some() } else { sought.matches(self.cluster, child) }
+        if depends_on_children {
+            self.find_child(child, sought).is_some()
+        } else {
+            sought.matches(&self.cluster, child)
+        }
     }
 
     /// Makes each member that changed, and each supervisor above it, a candidate again.
     pub(super) fn update_candidates(&mut self) {
         if self.cluster.index.siblings.searches.is_empty() {
-            return self.unsearched.clear();
+            return self.stale.unsearched.clear();
         }
-        let mut changed: BTreeSet<Path> = self.unsearched.drain(..).collect();
+        let mut changed: BTreeSet<Path> = self.stale.unsearched.drain(..).collect();
         while let Some(path) = changed.pop_last() {
             let Some(parent) = path.parent() else { continue };
             for sought in Sought::ALL {
@@ -153,7 +160,7 @@ impl Transition<'_> {
                     && let Some(position) =
                         self.cluster.supervisor(&parent).and_then(|above| above.children.position(path.name()))
                 {
-                    self.cluster.index.siblings.searches.entry(key).or_default().insert(position);
+                    self.cluster.0.index.siblings.searches.entry(key).or_default().insert(position);
                 }
             }
             changed.insert(parent);

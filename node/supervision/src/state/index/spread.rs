@@ -8,6 +8,7 @@ use pando_protocol::ids::{NodeName, Path};
 
 use crate::state::cluster::{Body, Cluster, Member, Node, Process, ProcessPhase, Run};
 use crate::state::turns::pool_of;
+use crate::state::working_state::WorkingState;
 use crate::versions::RULES_7;
 
 /// A supervisor and a spread key.
@@ -95,6 +96,15 @@ fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
     counts.extend(left.map(|count| (key, count - 1)));
 }
 
+impl WorkingState<'_> {
+    /// Must follow each change of the spec, the node or the reservation of a process: the next placement reads the counts.
+    pub fn update_spread(&mut self, path: &Path) {
+        if let Some(member) = self.0.members.get(path) {
+            self.0.index.spread.update(path, member);
+        }
+    }
+}
+
 impl Cluster {
     /// For each of `nodes`, the other workers of the pool of a child on that node. Older rules do not count them.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
@@ -118,13 +128,6 @@ impl Cluster {
     /// The runs that are to move to a node and have no reservation there yet.
     pub(crate) fn incoming(&self, node: &NodeName) -> u32 {
         self.index.spread.incoming.get(node).copied().unwrap_or(0)
-    }
-
-    /// Must follow each change of the spec, the node or the reservation of a process: the next placement reads the counts.
-    pub(crate) fn update_spread(&mut self, path: &Path) {
-        if let Some(member) = self.members.get(path) {
-            self.index.spread.update(path, member);
-        }
     }
 
     /// For each of `nodes`, the siblings of a child on all nodes with the same value of the label `key`.

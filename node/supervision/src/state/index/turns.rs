@@ -13,26 +13,58 @@ use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
 /// What planned work needs to know. Each entry follows from one member, and `due` from the other entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Turns {
-    /// The workers of pools that should serve and do not. Those on a silent node are missing.
-    pub away: OrdSet<Path>,
-    /// The runs that wait for their turn to restart.
-    pub restarts: OrdSet<Path>,
-    /// The runs that wait for their turn to move, because an operator has asked for that.
-    pub moves: OrdSet<Path>,
-    /// The workers that wait for their turn to leave a drained node.
-    pub leavers: OrdSet<Path>,
-    /// The spare workers that are not being removed.
-    pub spares: OrdSet<Path>,
-    /// The runs whose files have not arrived at their destination.
-    pub fetching: OrdSet<Path>,
-    /// The pools and single children that have a run which waits, and few enough workers away.
-    pub due: OrdSet<Path>,
-    /// When the rest of a pool ends.
-    pub timers: OrdSet<(Duration, Path)>,
+    away: OrdSet<Path>,
+    restarts: OrdSet<Path>,
+    moves: OrdSet<Path>,
+    leavers: OrdSet<Path>,
+    spares: OrdSet<Path>,
+    fetching: OrdSet<Path>,
+    due: OrdSet<Path>,
+    timers: OrdSet<(Duration, Path)>,
     rests: OrdMap<Path, Duration>,
 }
 
 impl Turns {
+    /// The workers of pools that should serve and do not. Those on a silent node are missing.
+    pub fn away(&self) -> &OrdSet<Path> {
+        &self.away
+    }
+
+    /// The runs that wait for their turn to restart.
+    pub fn restarts(&self) -> &OrdSet<Path> {
+        &self.restarts
+    }
+
+    /// The runs that wait for their turn to move, because an operator has asked for that.
+    pub fn moves(&self) -> &OrdSet<Path> {
+        &self.moves
+    }
+
+    /// The workers that wait for their turn to leave a drained node.
+    pub fn leavers(&self) -> &OrdSet<Path> {
+        &self.leavers
+    }
+
+    /// The spare workers that are not being removed.
+    pub fn spares(&self) -> &OrdSet<Path> {
+        &self.spares
+    }
+
+    /// The runs whose files have not arrived at their destination.
+    pub fn fetching(&self) -> &OrdSet<Path> {
+        &self.fetching
+    }
+
+    /// The pools and single children that have a run which waits, and few enough workers away.
+    pub fn due(&self) -> &OrdSet<Path> {
+        &self.due
+    }
+
+    /// When the rest of a pool ends.
+    pub fn timers(&self) -> &OrdSet<(Duration, Path)> {
+        &self.timers
+    }
+
     /// The runs at and below `top` that wait for a turn. Restarts come first, because they need no room.
     pub fn waiting<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Path> {
         [&self.restarts, &self.leavers, &self.moves].into_iter().flat_map(|set| within(set, top))

@@ -1,0 +1,215 @@
+//! The follow-up work of one command. Rules add to the agenda, and `apply/follow_ups.rs` works it off.
+//!
+//! A rule can change a member, a node or a mailbox only through an accessor of [`Transition`] or `Mail`. From version 8 on, these
+//! accessors add all work that can follow from such a change. So a new rule for a command or a timer adds nothing itself.
+//!
+//! A rule calls [`Agenda::add`] itself in two cases:
+//!
+//! - It also serves version 7 or earlier. Those versions add less work, and their logs must replay unchanged.
+//! - It runs as follow-up work. The accessors add only index updates then, or the steps would wake each other forever.
+//!
+//! The random sequences check both cases with `check::after_reviewing_everything`.
+//!
+//! [`Transition`]: crate::state::transition::Transition
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::Arc;
+
+use pando_protocol::cause::CauseChain;
+use pando_protocol::ids::Path;
+
+use crate::state::subtree::upwards;
+
+/// Work that must be done before a command ends. Adding the same work twice has no further effect, except for charges.
+pub(crate) enum FollowUp {
+    /// Add and remove the children with `count = "every_node"`, so that they match the nodes.
+    MatchNodes,
+    /// Start the postponed members of the tree with this root, if its last removed member has ended.
+    StartPostponed(Path),
+    /// Place the child or group that has this position in the placement queue.
+    Place(u64, Path),
+    /// Move all children of this colocated supervisor to a node that can take them all.
+    Gather(Path),
+    /// Gather this supervisor as soon as a child below it is assigned.
+    GatherAfterAssignment(Path),
+    /// Offer the free slots to everything that waits to start or to move.
+    OfferFreeSlots,
+    /// Take the next step of the groups and the pool above this member.
+    ReviewMember(Path),
+    /// Let this pool or child, or the pool of this worker, take its next turn.
+    OfferTurn(Path),
+    /// Take the next step of the rolling update and the dependency waits that involve this member.
+    AdvanceWaits(Path),
+    /// Report that this child or group has begun to wait for a node.
+    AnnounceWait(Path),
+    /// Deliver the messages of this mailbox, and set its timer.
+    Deliver(Path),
+    /// Before version 7: write the payer of earlier crashes into a worker's history.
+    NamePayer(Ruling),
+    /// Before version 4: charge a restart budget for an earlier crash of this worker.
+    ChargeLate(Path, Arc<CauseChain>),
+}
+
+/// Names the payer of the endings in a worker's history whose payer is `pending`.
+pub(crate) struct Ruling {
+    pub worker: Path,
+    pub pending: String,
+    /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
+    pub is_for_budget: bool,
+    pub text: String,
+}
+
+/// The work that is left. Each kind of [`FollowUp`] has one field.
+#[derive(Default)]
+pub(crate) struct Agenda {
+    /// Whether the accessors add all work that can follow from a change.
+    is_automatic: bool,
+    match_nodes: bool,
+    start_postponed: BTreeSet<Path>,
+    place: BTreeSet<(u64, Path)>,
+    gather: BTreeSet<Path>,
+    gather_after_assignment: BTreeSet<Path>,
+    offer_free_slots: bool,
+    review: BTreeSet<Path>,
+    offer_turn: BTreeSet<Path>,
+    advance_waits: BTreeSet<Path>,
+    announce: BTreeSet<Path>,
+    deliver: BTreeSet<Path>,
+    name_payers: Vec<Ruling>,
+    charge_late: Vec<(Path, Arc<CauseChain>)>,
+}
+
+/// Adding work.
+impl Agenda {
+    pub fn new(is_automatic: bool) -> Self {
+        Self { is_automatic, ..Self::default() }
+    }
+
+    pub fn add(&mut self, work: FollowUp) {
+        match work {
+            FollowUp::MatchNodes => self.match_nodes = true,
+            FollowUp::StartPostponed(root) => _ = self.start_postponed.insert(root),
+            FollowUp::Place(order, path) => _ = self.place.insert((order, path)),
+            FollowUp::Gather(supervisor) => _ = self.gather.insert(supervisor),
+            FollowUp::GatherAfterAssignment(supervisor) => _ = self.gather_after_assignment.insert(supervisor),
+            FollowUp::OfferFreeSlots => self.offer_free_slots = true,
+            FollowUp::ReviewMember(path) => _ = self.review.insert(path),
+            FollowUp::OfferTurn(path) => _ = self.offer_turn.insert(path),
+            FollowUp::AdvanceWaits(path) => _ = self.advance_waits.insert(path),
+            FollowUp::AnnounceWait(path) => _ = self.announce.insert(path),
+            FollowUp::Deliver(mailbox) => _ = self.deliver.insert(mailbox),
+            FollowUp::NamePayer(ruling) => self.name_payers.push(ruling),
+            FollowUp::ChargeLate(worker, cause) => self.charge_late.push((worker, cause)),
+        }
+    }
+
+    /// Adds one piece of work for each path.
+    pub fn add_each(&mut self, work: fn(Path) -> FollowUp, paths: impl IntoIterator<Item = Path>) {
+        for path in paths {
+            self.add(work(path));
+        }
+    }
+
+    pub(super) fn member_changed(&mut self, path: &Path) {
+        if self.is_automatic {
+            self.add(FollowUp::ReviewMember(path.clone()));
+            self.add(FollowUp::OfferFreeSlots);
+        }
+    }
+
+    pub(super) fn node_changed(&mut self) {
+        if self.is_automatic {
+            self.add(FollowUp::MatchNodes);
+            self.add(FollowUp::OfferFreeSlots);
+        }
+    }
+
+    pub fn mailbox_changed(&mut self, path: &Path) {
+        if self.is_automatic && !self.deliver.contains(path) {
+            self.add(FollowUp::Deliver(path.clone()));
+        }
+    }
+
+    /// A child got a node, so the supervisors above it that waited for this can be gathered.
+    pub fn child_assigned(&mut self, child: &Path) {
+        if !self.gather_after_assignment.is_empty() {
+            self.gather.extend(upwards(child).filter(|above| self.gather_after_assignment.remove(above)));
+        }
+    }
+}
+
+/// Working it off.
+impl Agenda {
+    /// From now on, the accessors add no work on their own.
+    pub fn begin_working_off(&mut self) {
+        self.is_automatic = false;
+    }
+
+    pub fn take_match_nodes(&mut self) -> bool {
+        take(&mut self.match_nodes)
+    }
+
+    pub fn next_tree_to_start(&mut self) -> Option<Path> {
+        self.start_postponed.pop_first()
+    }
+
+    /// Whether placement has anything to do.
+    pub fn has_placement_work(&self) -> bool {
+        !self.place.is_empty() || !self.gather.is_empty() || self.offer_free_slots
+    }
+
+    /// The children and groups to place, in the order of the queue.
+    pub fn placements(&self) -> impl ExactSizeIterator<Item = &(u64, Path)> {
+        self.place.iter()
+    }
+
+    pub fn next_placement(&mut self) -> Option<Path> {
+        self.place.pop_first().map(|(_, path)| path)
+    }
+
+    pub fn cancel_placement(&mut self, order: u64, path: &Path) {
+        self.place.remove(&(order, path.clone()));
+    }
+
+    pub fn take_gatherings(&mut self) -> BTreeSet<Path> {
+        take(&mut self.gather)
+    }
+
+    pub fn take_offer_of_slots(&mut self) -> bool {
+        take(&mut self.offer_free_slots)
+    }
+
+    /// The next member to review. A member comes before the supervisors above it.
+    pub fn next_review(&mut self) -> Option<Path> {
+        self.review.pop_last()
+    }
+
+    pub fn take_turns(&mut self) -> Option<BTreeSet<Path>> {
+        take_if_any(&mut self.offer_turn)
+    }
+
+    pub fn take_waits(&mut self) -> Option<BTreeSet<Path>> {
+        take_if_any(&mut self.advance_waits)
+    }
+
+    pub fn take_announcements(&mut self) -> Option<BTreeSet<Path>> {
+        take_if_any(&mut self.announce)
+    }
+
+    pub fn next_delivery(&mut self) -> Option<Path> {
+        self.deliver.pop_first()
+    }
+
+    pub fn take_payers(&mut self) -> Vec<Ruling> {
+        take(&mut self.name_payers)
+    }
+
+    pub fn take_late_charges(&mut self) -> Vec<(Path, Arc<CauseChain>)> {
+        take(&mut self.charge_late)
+    }
+}
+
+fn take_if_any(paths: &mut BTreeSet<Path>) -> Option<BTreeSet<Path>> {
+    (!paths.is_empty()).then(|| take(paths))
+}

@@ -1,0 +1,215 @@
+//! The only ways in which a rule can change members, nodes and trees. Each one also records the work that follows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path, SessionId, TreeName};
+use pando_protocol::spec::{Enforcement, TreeSpec};
+
+use crate::probes::look;
+use crate::state::agenda::FollowUp;
+use crate::state::cluster::{
+    Body, Cluster, Group, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor, SupervisorPhase,
+};
+use crate::state::rollouts::Replacement;
+use crate::state::transition::Transition;
+use crate::versions::{RULES_6, RULES_8};
+
+/// Members.
+impl Transition<'_> {
+    /// The member at `path`, for a change. This panics if there is none, and the caller of `apply` then restores the state.
+    pub fn member(&mut self, path: &Path) -> &mut Member {
+        look();
+        self.reindex(path);
+        self.agenda.member_changed(path);
+        let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
+        match &member.body {
+            Body::Process(_) => self.colocation.note(path),
+            Body::Supervisor(_) => self.colocation.clear(),
+        }
+        Arc::make_mut(member)
+    }
+
+    pub fn process(&mut self, path: &Path) -> &mut Process {
+        match &mut self.member(path).body {
+            Body::Process(process) => process,
+            Body::Supervisor(_) => panic!("{path} is a supervisor"),
+        }
+    }
+
+    pub fn supervisor(&mut self, path: &Path) -> &mut Supervisor {
+        match &mut self.member(path).body {
+            Body::Supervisor(supervisor) => supervisor,
+            Body::Process(_) => panic!("{path} is a process"),
+        }
+    }
+
+    /// Works like [`Self::member`], but has the member reviewed under every version, and also during follow-up work.
+    pub fn member_for_review(&mut self, path: &Path) -> &mut Member {
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
+        self.member(path)
+    }
+
+    /// Works like [`Self::member_for_review`] for a process.
+    pub fn process_for_review(&mut self, path: &Path) -> &mut Process {
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
+        self.process(path)
+    }
+
+    /// Works like [`Self::member_for_review`] for a supervisor.
+    pub fn supervisor_for_review(&mut self, path: &Path) -> &mut Supervisor {
+        self.agenda.add(FollowUp::ReviewMember(path.clone()));
+        self.supervisor(path)
+    }
+
+    pub fn insert_member(&mut self, path: &Path, member: Member) {
+        self.colocation.clear();
+        self.reindex(path);
+        self.agenda.member_changed(path);
+        self.cluster.0.members.insert(path.clone(), Arc::new(member));
+    }
+
+    /// Removes one member, but neither its children nor its entry in its supervisor.
+    pub fn remove_member(&mut self, path: &Path) {
+        self.colocation.clear();
+        self.agenda.member_changed(path);
+        self.cluster.0.members.remove(path);
+        self.cluster.update_refused(path);
+        let index = &mut self.cluster.0.index;
+        index.removed.remove(path);
+        index.siblings.forget(path);
+        self.reindex(path);
+    }
+
+    pub fn set_group(&mut self, path: &Path, group: Group) {
+        let supervisor = self.supervisor_for_review(path);
+        let before = supervisor.taken_down().iter().next().cloned();
+        if let SupervisorPhase::Up { group: known, .. } = &mut supervisor.phase {
+            *known = group;
+        }
+        if supervisor.taken_down().iter().next() != before.as_ref() {
+            self.reindex_leaving(path);
+        }
+    }
+
+    /// The outage settings of the run at `path`, for a change.
+    pub fn outage(&mut self, path: &Path) -> Option<&mut RunOutage> {
+        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return None };
+        run.outage.as_deref_mut()
+    }
+
+    /// Sets or clears the time from which an unreachable run counts as ended.
+    pub fn set_lost_at(&mut self, path: &Path, at: Option<Duration>) {
+        let Some(outage) = self.outage(path) else { return };
+        if let Some(former) = std::mem::replace(&mut outage.lost_at, at) {
+            self.cluster.0.timers.remove(&(former, path.clone()));
+        }
+        self.cluster.0.timers.extend(at.map(|at| (at, path.clone())));
+    }
+
+    /// Sets the part of a process in a rolling update, and lets that update take its next step.
+    pub fn set_replacement(&mut self, path: &Path, replacement: Replacement) {
+        self.cluster.0.rollouts.set_process(path, replacement);
+        self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
+    }
+}
+
+/// Nodes and sessions.
+impl Transition<'_> {
+    /// The node with this name, for a change. This panics if there is none.
+    pub fn node(&mut self, name: &NodeName) -> &mut Node {
+        self.colocation.clear();
+        self.agenda.add(FollowUp::MatchNodes);
+        self.agenda.node_changed();
+        let node = self.cluster.0.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name}"));
+        Arc::make_mut(node)
+    }
+
+    pub fn insert_node(&mut self, name: &NodeName, node: Node) {
+        self.colocation.clear();
+        self.agenda.add(FollowUp::MatchNodes);
+        self.agenda.add(FollowUp::OfferFreeSlots);
+        self.cluster.0.nodes.insert(name.clone(), Arc::new(node));
+    }
+
+    pub fn forget_node(&mut self, name: &NodeName) {
+        self.colocation.clear();
+        self.agenda.node_changed();
+        self.cluster.0.nodes.remove(name);
+    }
+
+    /// Sets the version of a node and the limits that it can enforce. Returns whether either has changed.
+    pub fn set_abilities(&mut self, name: &NodeName, rules: u32, enforces: Option<Arc<Enforcement>>) -> bool {
+        let Some(node) = self.cluster.0.nodes.get_mut(name).map(Arc::make_mut) else { return false };
+        let is_new = node.rules != rules || node.enforces != enforces;
+        node.rules = rules;
+        node.enforces = enforces;
+        if is_new {
+            self.agenda.add(FollowUp::MatchNodes);
+        }
+        if is_new || !self.cluster.follows(RULES_6) {
+            self.agenda.add(FollowUp::OfferFreeSlots);
+        }
+        is_new
+    }
+
+    /// A session, for a change. This adds no work, because its slots and runs change only together with a member.
+    pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
+        self.cluster.0.session_mut(node, id)
+    }
+
+    /// Notes that the desired runs of a session have changed, so that its runner gets them again.
+    pub fn touch(&mut self, node: &NodeName, id: SessionId) {
+        if let Some(session) = self.session(node, id) {
+            session.revision += 1;
+        }
+    }
+}
+
+/// Trees, and the state as a whole.
+impl Transition<'_> {
+    /// Makes this the spec of its tree. The caller adapts the members.
+    pub fn insert_tree(&mut self, spec: &Arc<TreeSpec>) {
+        let Cluster { trees, index, .. } = self.cluster.0;
+        let old = trees.insert(spec.name.clone(), spec.clone());
+        index.links.replace(old.as_deref(), Some(spec));
+        index.ports.put(spec);
+        self.agenda.add(FollowUp::MatchNodes);
+    }
+
+    /// Forgets all specs of a tree whose members are gone.
+    pub fn remove_tree(&mut self, tree: &TreeName) {
+        let Cluster { trees, index, spec_history, .. } = self.cluster.0;
+        index.links.replace(trees.remove(tree).as_deref(), None);
+        index.ports.remove(tree);
+        spec_history.remove(tree);
+    }
+
+    /// Replaces the whole state, as a restore does.
+    pub fn replace_state(&mut self, replace: impl FnOnce(Cluster) -> Cluster) {
+        *self.cluster.0 = replace(std::mem::take(self.cluster.0));
+        self.colocation.clear();
+        self.agenda.add(FollowUp::OfferFreeSlots);
+        // Version 7 and earlier do nothing else. So they leave the pools on every node empty.
+        if self.cluster.follows(RULES_8) {
+            self.review_everything();
+        }
+    }
+
+    /// Adds all work that could follow if every tree, node, member and mailbox had just changed.
+    pub fn review_everything(&mut self) {
+        let Cluster { trees, members, mail, .. } = &*self.cluster;
+        self.agenda.add(FollowUp::MatchNodes);
+        self.agenda.add(FollowUp::OfferFreeSlots);
+        self.agenda.add_each(FollowUp::StartPostponed, trees.keys().map(Path::root));
+        self.agenda.add_each(FollowUp::ReviewMember, members.keys().cloned());
+        self.agenda.add_each(FollowUp::AdvanceWaits, members.keys().cloned());
+        self.agenda.add_each(FollowUp::Deliver, mail.keys().cloned());
+    }
+}
+
+impl Cluster {
+    pub(crate) fn session_mut(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
+        Arc::make_mut(self.nodes.get_mut(node)?).sessions.get_mut(&id)
+    }
+}

@@ -1,0 +1,133 @@
+//! The state of placement: what waits for a node, and when it may try again. `placement` has the rules.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use imbl::OrdSet;
+use pando_protocol::ids::Path;
+use serde::{Deserialize, Serialize};
+
+use crate::state::deferred::Cooldown;
+use crate::state::groups::Requirements;
+
+/// After a failed try, a large group waits at most this long before it looks for free slots again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The children and groups that wait for a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacementQueue {
+    waiting: OrdSet<(u64, Path)>,
+    apart: OrdSet<Path>,
+    paused_until: Option<Duration>,
+    retry: Option<Cooldown>,
+}
+
+impl PlacementQueue {
+    /// The waiting children and groups, in the order in which they began to wait.
+    pub fn waiting(&self) -> &OrdSet<(u64, Path)> {
+        &self.waiting
+    }
+
+    /// Adds a child or group at this position.
+    pub fn insert(&mut self, order: u64, path: Path) {
+        self.waiting.insert((order, path));
+    }
+
+    /// Takes a child or group out.
+    pub fn remove(&mut self, order: u64, path: &Path) {
+        self.waiting.remove(&(order, path.clone()));
+    }
+
+    /// The supervisors that a new spec has colocated, and whose children still wait for a node that can take them all.
+    pub fn apart(&self) -> &OrdSet<Path> {
+        &self.apart
+    }
+
+    pub(crate) fn note_apart(&mut self, supervisor: Path) {
+        self.apart.insert(supervisor);
+    }
+
+    pub(crate) fn note_together(&mut self, supervisor: &Path) {
+        self.apart.remove(supervisor);
+    }
+
+    /// The time until which the queue gets no offer of free slots.
+    pub fn paused_until(&self) -> Option<Duration> {
+        self.paused_until
+    }
+
+    /// Pauses the queue, unless it is paused for longer already.
+    pub(crate) fn pause(&mut self, until: Duration) {
+        self.paused_until = self.paused_until.max(Some(until));
+    }
+
+    /// The large groups that have just failed to find free slots.
+    pub fn retry(&self) -> Option<&Cooldown> {
+        self.retry.as_ref()
+    }
+
+    /// Sets what a snapshot has stored of [`Self::retry`].
+    pub(crate) fn load_retry(&mut self, retry: Cooldown) {
+        self.retry = Some(retry);
+    }
+
+    /// Notes that a large group has failed to start.
+    pub(crate) fn delay_start(&mut self, group: Path, now: Duration) {
+        self.retry_from(now).waiting.insert(group);
+    }
+
+    /// Notes that a large group has failed to leave a drained node.
+    pub(crate) fn delay_moves(&mut self, now: Duration) {
+        self.retry_from(now).drains = true;
+    }
+
+    /// Notes that a delayed try was left out, so that it is made when the delay ends.
+    pub(crate) fn skip_try(&mut self, now: Duration) {
+        self.retry_from(now).skipped = true;
+    }
+
+    fn retry_from(&mut self, now: Duration) -> &mut Cooldown {
+        self.retry.get_or_insert_with(|| Cooldown { until: now.saturating_add(RETRY_DELAY), ..Cooldown::default() })
+    }
+
+    /// When the queue needs an offer of free slots even if nothing else changes.
+    pub(crate) fn next_offer(&self) -> Option<Duration> {
+        let retry = self.retry.as_ref().filter(|retry| retry.skipped).map(|retry| retry.until);
+        self.paused_until.into_iter().chain(retry).min()
+    }
+
+    /// Ends the pause and the delay if their time has come. Returns whether the queue needs an offer now.
+    pub(crate) fn wake(&mut self, now: Duration) -> bool {
+        let needs_offer = self.next_offer().is_some_and(|at| at <= now);
+        self.paused_until.take_if(|until| *until <= now);
+        self.retry.take_if(|retry| retry.until <= now);
+        needs_offer
+    }
+}
+
+/// The requirements that no node could meet since slots were last freed, each with the reason. This cache lasts for one command.
+#[derive(Default)]
+pub(crate) struct FailedRequests(BTreeMap<Requirements, String>);
+
+impl FailedRequests {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn reason(&self, requirements: &Requirements) -> Option<&String> {
+        self.0.get(requirements)
+    }
+
+    pub fn insert(&mut self, requirements: Requirements, reason: String) {
+        self.0.insert(requirements, reason);
+    }
+
+    /// Forgets the failures of the children that this supervisor keeps together.
+    pub fn forget_colocated(&mut self, supervisor: &Path) {
+        self.0.retain(|requirements, _| requirements.together.as_ref() != Some(supervisor));
+    }
+
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}

@@ -1,0 +1,105 @@
+//! The state as a rule sees it. A rule may read everything, but it cannot write to members, nodes, trees or mailboxes here.
+//!
+//! Work follows from changes to those, so they change only through the methods in `changes.rs`, which also update the agenda.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::{ClientId, Path};
+use pando_protocol::token::{TokenHash, TokenRow};
+
+use crate::command::Outcome;
+use crate::state::clients;
+use crate::state::cluster::{Body, Cluster, Head};
+use crate::state::deferred::Departure;
+use crate::state::gates::StartGates;
+use crate::state::index::Index;
+use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
+use crate::state::placement_queue::PlacementQueue;
+use crate::state::restore::UnfinishedRestore;
+use crate::state::rollouts::Rollouts;
+use crate::state::schedules::Timetable;
+
+/// The state during one transition.
+pub(crate) struct WorkingState<'a>(pub(super) &'a mut Cluster);
+
+/// The parts of the state that a rule may change directly. [`Cluster`] describes them.
+pub(crate) struct Records<'a> {
+    pub head: &'a mut Head,
+    pub timers: &'a mut OrdSet<(Duration, Path)>,
+    pub mail_timers: &'a mut OrdSet<(Duration, Path)>,
+    pub placement: &'a mut PlacementQueue,
+    pub rollouts: &'a mut Rollouts,
+    pub gates: &'a mut StartGates,
+    pub spawned: &'a mut SpawnedValues,
+    pub tasks: &'a mut TaskDeadlines,
+    pub timetable: &'a mut Timetable,
+    pub tokens: &'a mut OrdMap<TokenHash, Arc<TokenRow>>,
+    pub restore: &'a mut Option<Arc<UnfinishedRestore>>,
+    pub departures: &'a mut Vec<Departure>,
+    pub index: &'a mut Index,
+}
+
+impl WorkingState<'_> {
+    pub fn records(&mut self) -> Records<'_> {
+        let Cluster {
+            head,
+            timers,
+            mail_timers,
+            placement,
+            rollouts,
+            gates,
+            spawned,
+            tasks,
+            timetable,
+            tokens,
+            restore,
+            departures,
+            index,
+            ..
+        } = self.0;
+        Records {
+            head,
+            timers,
+            mail_timers,
+            placement,
+            rollouts,
+            gates,
+            spawned,
+            tasks,
+            timetable,
+            tokens,
+            restore,
+            departures,
+            index,
+        }
+    }
+
+    /// Keeps the reply to a request, so that a retry gets the same one.
+    pub fn remember_reply(&mut self, client: ClientId, sequence: u64, lowest_unanswered: u64, outcome: &Outcome) {
+        clients::remember(self.0, client, sequence, lowest_unanswered, outcome);
+    }
+
+    /// Ends the time for which a pool waits before its next turn.
+    pub fn end_rest(&mut self, pool: &Path) {
+        self.0.index.turns.set_rest(pool, None);
+        if let Some(Body::Supervisor(pool)) = self.0.members.get_mut(pool).map(|member| &mut Arc::make_mut(member).body)
+        {
+            pool.rests_until = None;
+        }
+    }
+
+    pub fn forget_silent_clients(&mut self) {
+        clients::forget_silent_clients(self.0);
+    }
+}
+
+impl Deref for WorkingState<'_> {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        self.0
+    }
+}
