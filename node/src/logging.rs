@@ -24,7 +24,7 @@ const DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=
 const MODULES: [&str; 6] = ["pando", "openraft", "chunked_wal", "raft_log", "quinn", "rustls"];
 
 /// The crates of the node, without `pando_node_`. The log names a module after its crate, and a filter may leave that out.
-const CRATES: [&str; 6] = ["api", "consensus", "frontends", "guard", "host", "runner"];
+const CRATES: [&str; 7] = ["api", "consensus", "frontends", "guard", "host", "runner", "telemetry"];
 
 /// Calls [`flush`] when it is dropped.
 #[must_use]
