@@ -7,12 +7,12 @@ use pando_protocol::ids::{ClusterId, Path};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
-use pando_simulation::invariants;
 use pando_simulation::mail::sim::at;
 use pando_simulation::mail::story::Story;
 use pando_simulation::rules::specs::{budget, path, permanent, tree, written};
 use pando_simulation::rules::world::World;
 use pando_simulation::rules::{generator, jobs, on_demand, outages, planned, policies};
+use pando_simulation::{follow_ups, invariants};
 use pando_supervision::mail::Mailbox;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
@@ -54,6 +54,7 @@ fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
         return force(world, Command::Tick).and(outcome.map(drop));
     }
     assert_eq!(invariants::check(cluster), Ok(()));
+    follow_ups::nothing_is_forgotten(cluster).unwrap_or_else(|why| panic!("{why}"));
     assert!(from_parts(parts(cluster)).unwrap() == *cluster, "a snapshot holds the unfinished restore");
     outcome.map(drop)
 }
@@ -171,21 +172,6 @@ fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
     assert!(runs_on_both_nodes(&world));
 }
 
-/// News about a node makes the rules look at all work that depends on nodes. After a restore, they must find none.
-fn assert_no_work_is_left(world: &World) {
-    let before = &world.sim.cluster;
-    let mut after = before.clone();
-    for (name, node) in &before.nodes {
-        let session = node.current.unwrap();
-        let news = Command::NodeKnows { node: name.clone(), session, rules: RULES + 1, enforces: None };
-        apply(&mut after, Stamp { at: before.head.now, wall: 0 }, news);
-    }
-    let runs = |cluster: &Cluster| -> Vec<(Path, bool)> {
-        cluster.members.iter().map(|(path, member)| (path.clone(), member.run().is_some())).collect()
-    };
-    assert_eq!(runs(before), runs(&after));
-}
-
 #[test]
 fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused() {
     let mut old = Story::new(&["n1", "n2"], 2, |_| {});
@@ -220,7 +206,6 @@ fn the_states_of_generated_sequences_can_be_restored() {
             if index % 5 == 4 {
                 println!("seed {seed}, command {index}");
                 let mut world = restored(&state);
-                assert_no_work_is_left(&world);
                 world.sim.now = world.sim.now.max(next_deadline(&world.sim.cluster).unwrap_or_default());
                 force(&mut world, Command::Tick).unwrap();
             }

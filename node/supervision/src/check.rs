@@ -1,5 +1,7 @@
 //! The questions that the invariants in `tests/simulation/src/invariants.rs` ask the rules. A node never calls them.
 
+use std::time::Duration;
+
 use pando_protocol::ids::Path;
 
 pub use crate::placement::choice::{can_return, can_return_alone, choose, is_reserved};
@@ -10,6 +12,11 @@ pub use crate::state::groups::{colocated_by, processes_to_start, returns_with_it
 pub use crate::state::index::the_indexes_match_the_state;
 pub use crate::state::queries::{free, is_held_or_removed, is_settled, is_startable};
 use crate::state::transition::Transition;
+
+/// Work that does not fit into one step continues after this time.
+pub const NEXT_STEP: Duration = crate::state::steps::NEXT_STEP;
+/// A blocked rolling update tries again after this time.
+pub const UPDATE_RETRY: Duration = crate::tree::rollouts::RECHECK;
 
 /// The state after each run on a drained node has tried to move, without the help of an index.
 pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {

@@ -19,7 +19,7 @@ pub const RULES_5: u32 = 5;
 pub const RULES_6: u32 = 6;
 /// The version that brought cluster ids, children that keep running during an outage, keys, and the present rule for failed messages.
 pub const RULES_7: u32 = 7;
-/// The version that starts the pools on every node after a restore.
+/// The version in which every change records all work that can follow from it. See `state/agenda.rs`.
 pub const RULES_8: u32 = 8;
 
 impl Cluster {

@@ -3,6 +3,7 @@
 //! [`rules`] simulates supervision, [`mail`] simulates mailboxes, and both check the [`invariants`].
 //! This is a crate of its own so that a debug build can optimize it.
 
+pub mod follow_ups;
 pub mod invariants;
 pub mod mail;
 pub mod rules;

@@ -10,6 +10,7 @@ use super::overfull::LOOK_FOR_ROOM_EVERY;
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::versions::RULES_8;
 
 /// What is kept for a time is forgotten in strokes of at least this, so that time alone makes few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
@@ -22,6 +23,9 @@ impl Mail<'_> {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
+                if self.cluster.follows(RULES_8) {
+                    self.end_search_if_over(&path); // The last suspect may just have been delivered.
+                }
                 self.flush_deaths(&path);
                 self.sum_up(&path);
                 self.reschedule(&path, is_unfinished);

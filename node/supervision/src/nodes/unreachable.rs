@@ -23,10 +23,15 @@ use crate::state::agenda::FollowUp;
 use crate::state::cluster::{ProcessPhase, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 impl Transition<'_> {
     /// The lease of a run's node has ended, and the run still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
+        if self.cluster.follows(RULES_8) {
+            // The member is unchanged, but it no longer counts as healthy.
+            self.member_for_review(path);
+        }
         if let Some(wait) = self.begin_countdown(path) {
             return self.report(path, Some(name), EventFacts::UnreachableUntilReplaced { wait });
         }

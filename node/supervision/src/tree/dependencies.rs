@@ -21,7 +21,7 @@ use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::RULES_6;
+use crate::versions::{RULES_6, RULES_8};
 
 /// A scout must run for so long. A child without a probe is ready at once, even if it then fails to connect.
 const SCOUT_RUNS: Duration = Duration::from_secs(1);
@@ -40,6 +40,15 @@ pub(crate) fn advance_gates(change: &mut Transition<'_>, changed: &BTreeSet<Path
         let cluster = &keeper.change.cluster;
         let related = upwards(path).chain(cluster.dependencies(path));
         keeper.to_advance.extend(related.filter(|at| cluster.gates.gates().contains_key(at)));
+    }
+    // A trial start may no longer name its dependency: it has passed that job, or it has a new spec.
+    let cluster = &keeper.change.cluster;
+    if cluster.follows(RULES_8) {
+        for (at, gate) in cluster.gates.gates() {
+            if gate.scout.as_ref().is_some_and(|(scout, ..)| changed.contains(scout)) {
+                keeper.to_advance.insert(at.clone());
+            }
+        }
     }
     while let Some(at) = keeper.to_advance.pop_first() {
         let Some(mut gate) = keeper.change.cluster.records().gates.set_gate(&at, None) else { continue };

@@ -33,14 +33,14 @@ use crate::state::turns::{busy_workers, pool_of};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
-use crate::versions::{RULES_6, RULES_7};
+use crate::versions::{RULES_6, RULES_7, RULES_8};
 
 /// An update fails if one process crashes so often after it had passed. Otherwise its trials could repeat forever.
 const MAX_RELAPSES: u32 = 3;
 /// An update fails if so many runs of one process end in a row before they are ready.
 const MAX_UNREADY: u32 = 3;
 /// How often an update looks at what does not wake it: a dependency that is down, or a worker whose messages fail.
-const RECHECK: Duration = Duration::from_secs(1);
+pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 /// An update follows a chain of dependencies for at most so many links.
 const MAX_CHAIN: usize = 64;
 
@@ -91,6 +91,14 @@ pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
         && let Some(rollout) = running(&change.cluster, &scope).cloned()
     {
         fail(change, &scope, rollout, format!("{path} has failed and is gone"), false);
+    }
+}
+
+/// A supervisor starts or stops, which decides whether the processes below it are meant to run. Their updates must judge them again.
+pub(crate) fn review_updates_below(change: &mut Transition<'_>, supervisor: &Path) {
+    if change.cluster.follows(RULES_8) {
+        let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
+        change.agenda.add_each(FollowUp::AdvanceWaits, below);
     }
 }
 
@@ -283,12 +291,15 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
     // While a process turns into a pool or back, the new process does not exist yet.
     let member = cluster.member(path).filter(|member| !member.removed);
     let gave_up = member.is_some_and(has_given_up);
+    let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
     match &mut replacement.stage {
         ReplacementStage::Outdated { is_down, .. } => {
             *is_down = healthy.is_none() && !cluster.run(path).is_some_and(Run::is_gated);
             return None;
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
+        // A new trial would pass at once.
+        ReplacementStage::Passed if has_finished && cluster.follows(RULES_8) => {}
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
@@ -314,7 +325,6 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             {
                 *at = now + RECHECK;
             }
-            let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
             if has_finished || passes.is_some_and(|(_, at)| at <= now) {
                 replacement.stage = ReplacementStage::Passed;
             } else if *deadline <= now {

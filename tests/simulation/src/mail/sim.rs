@@ -14,18 +14,17 @@ use pando_protocol::spec::{
     Work,
 };
 use pando_supervision::desired::desired;
-use pando_supervision::mail::deliveries;
-use pando_supervision::mail::{DeadLetter, Mailbox};
+use pando_supervision::mail::{DeadLetter, Mailbox, deliveries};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, next_deadline};
 
 use super::books::Books;
 use super::machines::{Health, Kind, Machine, Worked};
-use crate::invariants;
 use crate::rules::copies::Copies;
 use crate::rules::dice::Dice;
 use crate::rules::payers::Step;
 use crate::rules::specs::{path, tree};
+use crate::{follow_ups, invariants};
 
 /// The wall clock of the first step, in milliseconds.
 const WALL: u64 = 1_700_000_000_000;
@@ -146,6 +145,7 @@ impl MailSim {
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| told(broken.join("; ")));
         if self.checks {
             held(invariants::check(&self.cluster))?;
+            follow_ups::nothing_is_forgotten(&self.cluster).map_err(told)?;
             held(invariants::check_step(&before, &self.cluster))?;
             let step = Step { before: &before, command: &command, after: &self.cluster };
             self.books.note(step, &applied).map_err(told)?;
