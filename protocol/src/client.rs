@@ -10,6 +10,7 @@
 //! It does not look for the leader: any node passes a request on.
 
 pub mod addresses;
+pub(crate) mod backup;
 pub mod certs;
 mod error;
 pub mod frames;
@@ -17,10 +18,12 @@ pub mod identity;
 mod items;
 pub mod node_file;
 mod numbering;
+pub(crate) mod page;
 mod pages;
 mod patience;
 mod producer;
 pub mod quic;
+pub(crate) mod replace;
 pub mod tls;
 mod together;
 
@@ -41,10 +44,10 @@ use self::patience::Patience;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
 use self::together::WriteBatcher;
-use crate::added;
-use crate::ids::{ClientId, NodeName};
-use crate::message::{Answer, Call, Change, Channel, Reply, better};
-use crate::rejection::Rejection;
+use crate::types::added;
+use crate::types::ids::{ClientId, NodeName};
+use crate::types::message::{Answer, Call, Change, Channel, Reply, better};
+use crate::types::rejection::Rejection;
 
 /// A client of one cluster. Share it by reference or in an `Arc`; requests may overlap.
 #[derive(Debug)]

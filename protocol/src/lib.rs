@@ -1,63 +1,79 @@
-//! What Pando's processes say to each other: names, specs, causes, messages, and the one codec for wire and disk.
+//! The types that Pando's processes exchange and store, and the libraries that use them.
+//!
+//! The source has one folder for each of four subjects:
+//!
+//! | Folder | Feature | Subject |
+//! | --- | --- | --- |
+//! | `types` | none | Names, specs, requests and answers, and the one codec for the network and the disk |
+//! | `spec_file` | `spec-files` | Reading and writing specs as TOML and JSON, and cron expressions |
+//! | `client` | `client` | Certificates, QUIC with mutual TLS, the client of a cluster, and backup files |
+//! | `worker` | `worker` | The libraries with which a child handles messages and sends them through its node |
 //!
 //! ```text
-//!   pando (CLI) ── message ──► node        node ── session ──► leader's node
-//!        │                                   │
-//!        └── spec files ► TreeSpec ◄─────────┘        every byte of it through `codec`
+//!   spec_file     client     worker
+//!       └───────────┼──────────┘
+//!                   ▼
+//!                 types
 //! ```
 //!
-//! No rules live here (see `pando-supervision`) and nothing here starts a process. The feature `client` adds identities
-//! and QUIC with mutual TLS, the feature `spec-files` the reader of TOML and JSON specs, the feature `worker` what
-//! workers and nodes say to each other and the worker's side of it; `golden` is for tests.
+//! The upper three import only `types`. The feature `json` adds the JSON of the command line and the HTTP API, and the
+//! feature `golden` is for tests. The rules are in `pando-supervision`, and nothing here starts a process.
+//!
+//! The public paths are released, and do not show the folders: `types::spec` is exported as [`spec`], for example.
+//! Code in this crate imports an item from the module that defines it.
 
-pub mod added;
-pub mod backup;
-pub mod cause;
-#[cfg(feature = "worker")]
-pub mod child;
 #[cfg(feature = "client")]
 pub mod client;
-pub mod codec;
-#[cfg(feature = "spec-files")]
-pub mod cron;
-mod cron_fields;
-pub mod deploy;
-pub mod files;
-#[cfg(any(test, feature = "golden"))]
-pub mod golden;
-pub mod human;
-pub mod ids;
-pub mod input;
-pub mod job;
-#[cfg(feature = "json")]
-pub mod json;
-pub mod keyed;
-pub mod live;
-pub mod logs;
-pub mod mail;
-pub mod message;
-pub mod on_demand;
-pub mod operation;
-pub mod package;
-#[cfg(feature = "client")]
-pub mod page;
-pub mod readiness;
-pub mod rejection;
-#[cfg(feature = "client")]
-pub mod replace;
-pub mod role;
-pub mod safe_text;
-pub mod schedule;
-pub mod sentences;
-pub mod service;
-pub mod session;
-pub mod spec;
 #[cfg(feature = "spec-files")]
 pub mod spec_file;
-pub mod task_streams;
-pub mod timestamp;
-pub mod token;
-pub mod trouble;
-pub mod view;
+mod types;
 #[cfg(feature = "worker")]
 pub mod worker;
+
+#[cfg(any(test, feature = "golden"))]
+pub use self::types::golden;
+#[cfg(feature = "json")]
+pub use self::types::json;
+pub use self::types::{
+    added, cause, codec, deploy, files, human, ids, input, job, keyed, live, logs, mail, message, on_demand, operation,
+    package, readiness, rejection, role, safe_text, schedule, sentences, service, session, spec, task_streams,
+    timestamp, token, trouble, view,
+};
+
+pub mod backup {
+    //! The records of a backup and the steps that restore it. The feature `client` adds the backup file.
+    //! See `docs/backups.md`.
+
+    #[cfg(feature = "client")]
+    pub use crate::client::backup::{file, restore, writer};
+    pub use crate::types::backup::*;
+}
+
+#[cfg(feature = "worker")]
+pub mod child {
+    //! Lets a child send messages and ask for replies through its own node, without an address or a token.
+    //! Begin with [`NodeClient`]. See `docs/mailboxes.md#send-from-a-child`.
+
+    pub use crate::worker::child::*;
+}
+
+#[cfg(feature = "spec-files")]
+pub mod cron {
+    //! Computes the times of a cron expression in a time zone.
+
+    pub use crate::spec_file::cron::*;
+}
+
+#[cfg(feature = "client")]
+pub mod page {
+    //! Requests for the web page, and their translation from and to HTTP.
+
+    pub use crate::client::page::*;
+}
+
+#[cfg(feature = "client")]
+pub mod replace {
+    //! Replaces a small file atomically.
+
+    pub use crate::client::replace::*;
+}

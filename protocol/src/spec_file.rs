@@ -17,12 +17,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::files::Checksum;
-use crate::ids::TreeName;
-use crate::input::{is_wide_text, without_bom};
-use crate::spec::TreeSpec;
+use crate::types::files::Checksum;
+use crate::types::ids::TreeName;
+use crate::types::input::{is_wide_text, without_bom};
+use crate::types::spec::TreeSpec;
 
 mod characters;
+pub(crate) mod cron;
 mod document;
 mod duration;
 mod invisible;

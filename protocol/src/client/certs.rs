@@ -4,10 +4,9 @@
 //! that renewing is a yearly errand (`pando certs renew`). All begin a day in the past, so that a clock that is behind does no
 //! harm.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -20,8 +19,8 @@ use super::identity::{
     self, BACKDATED, CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE, PeerName, Role, any_node,
 };
 use super::node_file::NodeFile;
-use crate::ids::NodeName;
-use crate::replace::FileReplacement;
+use crate::client::replace::FileReplacement;
+use crate::types::ids::NodeName;
 
 /// The file of the CA's private key, beside its `ca.pem`. Whoever has it can become any node.
 pub const CA_KEY_FILE: &str = "ca.key";

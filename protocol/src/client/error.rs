@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::identity::IdentityError;
 use super::quic;
-use crate::rejection::Rejection;
+use crate::types::rejection::Rejection;
 
 /// Why a request has no reply.
 #[derive(Debug, thiserror::Error)]

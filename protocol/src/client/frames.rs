@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use self::progress::Silence;
 pub use self::progress::{PROGRESS_BYTES, Traffic, call};
 use super::quic::{describe, speaks_previous_version};
-use crate::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
-use crate::message::Channel;
+use crate::types::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
+use crate::types::message::Channel;
 
 /// Most bytes taken from a stream at once: what a reader may hold beyond one frame.
 const CHUNK: usize = 64 << 10;

@@ -7,11 +7,10 @@
 //! A certificate names its holder as `<name>.<role>.<cluster>.pando`; the certificate of a node also carries
 //! `node.<cluster>.pando`, which is what a client dials that knows no more than an address.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
 use ring::hmac;
 use rustls::pki_types::pem::{self, PemObject};
@@ -19,8 +18,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::tls::{self, Configurations};
-use crate::ids::NodeName;
-pub use crate::role::Role;
+use crate::types::ids::NodeName;
+pub use crate::types::role::Role;
 
 /// The file of the cluster's CA certificate in an identity's folder.
 pub const CA_FILE: &str = "ca.pem";
@@ -341,9 +340,11 @@ fn certificate(pem: &[u8], file: &Path) -> Result<CertificateDer<'static>, Ident
 }
 
 pub(super) fn read(file: &Path) -> Result<Vec<u8>, IdentityError> {
-    std::fs::read(file).map(|bytes| crate::input::without_bom(&bytes).to_vec()).map_err(|source| match source.kind() {
-        io::ErrorKind::NotFound => IdentityError::Missing(file.to_owned()),
-        _ => IdentityError::Unreadable { file: file.to_owned(), source },
+    std::fs::read(file).map(|bytes| crate::types::input::without_bom(&bytes).to_vec()).map_err(|source| {
+        match source.kind() {
+            io::ErrorKind::NotFound => IdentityError::Missing(file.to_owned()),
+            _ => IdentityError::Unreadable { file: file.to_owned(), source },
+        }
     })
 }
 

@@ -4,7 +4,7 @@ use quinn::Connection;
 
 use super::error::ClientError;
 use super::frames::{FrameError, FrameReader};
-use crate::message::Item;
+use crate::types::message::Item;
 
 /// The items of a stream.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ClientError;
-use crate::ids::ClientId;
-use crate::message::{Change, Write};
+use crate::types::ids::ClientId;
+use crate::types::message::{Change, Write};
 
 /// A client that changed nothing for so long takes another id: the cluster forgets one after ten minutes of its own time.
 const SILENCE: Duration = Duration::from_secs(300);

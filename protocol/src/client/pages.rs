@@ -7,9 +7,9 @@ use tokio::time::{Instant, timeout};
 
 use super::frames::{self, FrameError, FrameReader};
 use super::{AttemptFailure, Client, ClientError, lock};
-use crate::message::Channel;
-use crate::page::{PageReceipt, PageRequest, PageResponse};
-use crate::rejection::Rejection;
+use crate::client::page::{PageReceipt, PageRequest, PageResponse};
+use crate::types::message::Channel;
+use crate::types::rejection::Rejection;
 
 /// A node that sends no receipt in this time is taken for dead, and the next one is asked.
 const RECEIPT_LIMIT: Duration = Duration::from_millis(1_500);

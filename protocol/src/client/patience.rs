@@ -6,7 +6,7 @@ use quinn::Connection;
 use tokio::time::{Instant, timeout_at};
 
 use super::frames::{self, Traffic};
-use crate::message::{Answer, Call, Channel, Freshness, Query};
+use crate::types::message::{Answer, Call, Channel, Freshness, Query};
 
 /// The time between two looks at an overdue request. The node also has this long to show that it is alive.
 const LOOK: Duration = Duration::from_secs(2);

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Client, ClientError};
-use crate::ids::Path;
-use crate::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage, Sent};
-use crate::message::{Change, Changed, MailChanged, Reply};
+use crate::types::ids::Path;
+use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage, Sent};
+use crate::types::message::{Change, Changed, MailChanged, Reply};
 
 /// Messages that may wait for a request beyond those in one; more wait in those who send.
 const WAITING: usize = MAX_BATCH;
@@ -151,7 +151,7 @@ fn receipts(sent: Sent) -> impl Iterator<Item = Receipt> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mail::Known;
+    use crate::types::mail::Known;
 
     #[test]
     fn new_messages_are_numbered_in_order_around_those_that_were_known() {

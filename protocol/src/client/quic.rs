@@ -375,7 +375,7 @@ pub fn other_version(connection: &Connection) -> Option<String> {
 
 /// Whether the other side speaks only the previous version of the protocol.
 pub fn speaks_previous_version(connection: &Connection) -> bool {
-    agreed_version(connection).is_some_and(|agreed| agreed == crate::message::PREVIOUS_ALPN)
+    agreed_version(connection).is_some_and(|agreed| agreed == crate::types::message::PREVIOUS_ALPN)
 }
 
 fn agreed_version(connection: &Connection) -> Option<Vec<u8>> {

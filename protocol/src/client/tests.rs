@@ -11,10 +11,12 @@ use super::certs::Authority;
 use super::frames::{FrameReader, FrameWriter};
 use super::identity::{PeerName, Role};
 use super::*;
-use crate::codec::{self, CodecError, FRAME_LIMIT};
-use crate::ids::NodeName;
-use crate::mail::{NewMessage, Payload, Sent};
-use crate::message::{ALPN, Changed, Found, Freshness, Item, MailChanged, Query, ViewAge, Write, versions_to_answer};
+use crate::types::codec::{self, CodecError, FRAME_LIMIT};
+use crate::types::ids::NodeName;
+use crate::types::mail::{NewMessage, Payload, Sent};
+use crate::types::message::{
+    ALPN, Changed, Found, Freshness, Item, MailChanged, Query, ViewAge, Write, versions_to_answer,
+};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -184,7 +186,7 @@ fn no_leader() -> Answer {
 async fn a_node_that_finds_no_leader_does_not_have_the_last_word() {
     let folder = TempDir::new().unwrap();
     let confirmed = Call::Read { query: Query::Nodes, freshness: Freshness::Linearizable };
-    let signal = Call::Kill { path: "/t/a".parse().unwrap(), signal: crate::spec::Signal::TERM };
+    let signal = Call::Kill { path: "/t/a".parse().unwrap(), signal: crate::types::spec::Signal::TERM };
     let cases = [
         (&confirmed, vec![found("n1", false, 9), no_leader(), found("n3", true, 0)], found("n3", true, 0)),
         (&confirmed, vec![no_leader(), found("n2", false, 9), found("n3", false, 5)], found("n3", false, 5)),
@@ -502,7 +504,7 @@ async fn a_node_that_takes_one_write_at_a_time_gets_them_so() {
 async fn a_change_of_members_whose_replies_are_all_lost_has_an_unknown_outcome() {
     let folder = TempDir::new().unwrap();
     let node = FakeNode::start(bound(folder.path(), "n1"), |_| None);
-    let call = Call::Members(crate::message::MemberChange::Remove("n3".parse().unwrap()));
+    let call = Call::Members(crate::types::message::MemberChange::Remove("n3".parse().unwrap()));
     let error = client(folder.path(), &[&node.address]).call(call, LIMIT).await.unwrap_err();
     assert!(matches!(error, ClientError::Refused(Rejection::Unknown)), "{error}");
 }
@@ -512,7 +514,7 @@ async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer
     let folder = TempDir::new().unwrap();
     let endpoint = bound(folder.path(), "n1");
     let mut tls = (*tls::server(&identity(folder.path(), "n1", Role::Node))).clone();
-    tls.alpn_protocols = vec![crate::message::PREVIOUS_ALPN.to_vec()];
+    tls.alpn_protocols = vec![crate::types::message::PREVIOUS_ALPN.to_vec()];
     let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
     endpoint.set_server_config(Some(quinn::ServerConfig::with_crypto(crypto)));
     let refusal = |too_old| Rejection::RulesTooOld { what: "it".into(), needed: 2, current: 1, too_old };
@@ -638,7 +640,7 @@ async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_ne
 
 #[tokio::test]
 async fn a_page_may_take_long_while_it_makes_progress() {
-    use crate::page::{PageReceipt, PageRequest, PageResponse};
+    use crate::client::page::{PageReceipt, PageRequest, PageResponse};
 
     let folder = TempDir::new().unwrap();
     let (endpoint, page) = (bound(folder.path(), "n1"), PageResponse::text(200, &"x".repeat(100_000)));

@@ -14,7 +14,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 
 use super::identity::Identity;
-use crate::message::{SPOKEN, versions_to_answer};
+use crate::types::message::{SPOKEN, versions_to_answer};
 
 /// Everything that an identity's files are needed for, made once when it is loaded.
 pub(super) struct Configurations {

@@ -18,10 +18,10 @@ use tokio::time::timeout_at;
 
 use super::patience::Patience;
 use super::{AttemptFailure, Client, lock};
-use crate::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
-use crate::message::{Answer, Call, Reply, Write};
-use crate::operation::Operation;
-use crate::rejection::Rejection;
+use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
+use crate::types::message::{Answer, Call, Reply, Write};
+use crate::types::operation::Operation;
+use crate::types::rejection::Rejection;
 
 /// Requests with messages that are under way at once: while the cluster writes one, the next one is on its way.
 const TURNS: usize = 2;
@@ -251,8 +251,8 @@ fn size(write: &Write) -> (usize, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ClientId;
-    use crate::message::Change;
+    use crate::types::ids::ClientId;
+    use crate::types::message::Change;
 
     #[test]
     fn a_turn_goes_to_who_waits_longest_and_nobody_else_is_woken() {

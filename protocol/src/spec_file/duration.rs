@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::human::parse_nanos;
-use crate::spec::MAX_TIME;
+use crate::types::human::parse_nanos;
+use crate::types::spec::MAX_TIME;
 
 /// Why a text is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +48,7 @@ mod tests {
             ("8760h", 31_536_000_000),
         ] {
             assert_eq!(parse(text).map(|d| d.as_millis()), Ok(millis), "{text}");
-            assert!(crate::human::parse_duration(text).is_ok_and(|flag| flag.as_millis().abs_diff(millis) <= 1));
+            assert!(crate::types::human::parse_duration(text).is_ok_and(|flag| flag.as_millis().abs_diff(millis) <= 1));
         }
         assert_eq!(parse("0.000001ms"), Ok(Duration::from_nanos(1)));
     }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use super::document::Element;
 use super::scan::Exclusion;
 use super::values::SpecReader;
-use crate::files::Checksum;
-use crate::ids::Path;
-use crate::job::MAX_RETRIES;
-use crate::on_demand::MAX_SPAWNED;
-use crate::package::Mount;
-use crate::spec::{
+use crate::types::files::Checksum;
+use crate::types::ids::Path;
+use crate::types::job::MAX_RETRIES;
+use crate::types::on_demand::MAX_SPAWNED;
+use crate::types::package::Mount;
+use crate::types::spec::{
     AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
     MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
     NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, ResourceLimits, Restart, RunAs, ScheduleSpec,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::{KeyValue, TextSpan};
 use super::mistake::RawMistake;
-use crate::ids::Path;
-use crate::spec::SpecMistake;
+use crate::types::ids::Path;
+use crate::types::spec::SpecMistake;
 
 /// The place of a key: from the key to the end of its value, and the value alone.
 #[derive(Debug)]

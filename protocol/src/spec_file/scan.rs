@@ -1,13 +1,12 @@
 //! Lists a local file, or all that lies below a local folder.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use glob::{MatchOptions, Pattern};
 
-use crate::package::{MAX_PACKAGE_BYTES, MAX_PACKAGE_FILES};
+use crate::types::package::{MAX_PACKAGE_BYTES, MAX_PACKAGE_FILES};
 
 /// Tools change these folders all the time, and each change would restart the child.
 const SKIPPED: [&str; 2] = [".git", "__pycache__"];

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::{Format, Mistake, ReadOptions, SpecBundle, SpecSources, Surroundings, parse_sources};
-use crate::ids::{Path, TreeName};
-use crate::on_demand::OnDemand;
-use crate::spec::Work;
+use crate::types::ids::{Path, TreeName};
+use crate::types::on_demand::OnDemand;
+use crate::types::spec::Work;
 
 const CHILD: &str = "task";
 /// With these keys, a task would not be a single run of a single process.

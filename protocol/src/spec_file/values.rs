@@ -10,8 +10,8 @@ use super::mistake::RawMistake;
 use super::places::Places;
 use super::sources::FileSources;
 use super::{duration, spelling};
-use crate::ids::{Path, TreeName};
-use crate::spec::TreePolicies;
+use crate::types::ids::{Path, TreeName};
+use crate::types::spec::TreePolicies;
 
 /// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
 pub(super) struct SpecReader<'t> {

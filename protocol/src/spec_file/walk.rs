@@ -10,8 +10,8 @@ use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
 use super::variables::substitute;
 use super::{SpecBundle, SpecSources, Surroundings};
-use crate::ids::{ChildId, Path, TreeName};
-use crate::spec::{
+use crate::types::ids::{ChildId, Path, TreeName};
+use crate::types::spec::{
     Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SpecMistake, SupervisorSpec, TreeSpec, Work,
 };
 
@@ -90,7 +90,7 @@ impl SpecReader<'_> {
             return None;
         };
         let text = self.text(element, "a text such as \"shop\"")?;
-        text.parse().map_err(|error: crate::ids::BadName| self.refuse(&element.span, error.to_string())).ok()
+        text.parse().map_err(|error: crate::types::ids::BadName| self.refuse(&element.span, error.to_string())).ok()
     }
 
     pub fn children(&mut self, element: &Element) -> Option<Vec<ChildSpec>> {
@@ -143,8 +143,10 @@ impl SpecReader<'_> {
             return None;
         };
         let text = self.text(element, "a text such as \"web\"")?;
-        let id: ChildId =
-            text.parse().map_err(|error: crate::ids::BadName| self.refuse(&element.span, error.to_string())).ok()?;
+        let id: ChildId = text
+            .parse()
+            .map_err(|error: crate::types::ids::BadName| self.refuse(&element.span, error.to_string()))
+            .ok()?;
         if !names.insert(id.clone()) {
             self.refuse(
                 &element.span,
@@ -220,7 +222,7 @@ fn process_or_pool(MemberKeys { process, count, intensity, .. }: MemberKeys) -> 
 }
 
 /// A legal name for a member whose own could not be read: the walk goes on, and the tree is refused in any case.
-fn placeholder<T: std::str::FromStr<Err = crate::ids::BadName>>(index: usize) -> T {
+fn placeholder<T: std::str::FromStr<Err = crate::types::ids::BadName>>(index: usize) -> T {
     let name = format!("unnamed-{index}");
     name.parse().unwrap_or_else(|error| unreachable!("{error}"))
 }

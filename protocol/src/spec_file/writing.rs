@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use self::members::{Keys, keys_of_all};
 use super::invisible::is_invisible;
-use crate::ids::Path;
-use crate::spec::TreeSpec;
+use crate::types::ids::Path;
+use crate::types::spec::TreeSpec;
 
 /// A key whose value differs between two specs. The values are written as in TOML.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -100,7 +100,7 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
 fn summary(mut entry: Value) -> String {
     if let Some(table) = entry.as_object_mut() {
         let of_pieces =
-            table.remove("pieces").map(|all| crate::files::Checksum::of(all.to_string().as_bytes()).to_string());
+            table.remove("pieces").map(|all| crate::types::files::Checksum::of(all.to_string().as_bytes()).to_string());
         let checksum = table.remove("sha256").and_then(|text| text.as_str().map(String::from)).or(of_pieces);
         table.extend(checksum.map(|text| ("content".into(), text[..12].into())));
     }

@@ -6,10 +6,9 @@
 //! ```
 
 use std::collections::{HashSet, VecDeque};
-use std::env;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -20,8 +19,8 @@ use tokio::sync::mpsc;
 use super::effects::is_plain;
 use super::outcome::Consequence;
 use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
-use crate::keyed::Effects;
-use crate::mail::MAX_FAILURE;
+use crate::types::keyed::Effects;
+use crate::types::mail::MAX_FAILURE;
 
 /// The variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";

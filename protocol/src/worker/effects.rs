@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::words::{bytes, from_json, write_compactly};
-use crate::input::{path, without_bom};
-use crate::keyed::{Effects, FollowUp, StateChange};
-use crate::mail::{Headers, NewMessage, Payload};
-use crate::schedule::MAX_DELAY;
+use crate::types::input::{path, without_bom};
+use crate::types::keyed::{Effects, FollowUp, StateChange};
+use crate::types::mail::{Headers, NewMessage, Payload};
+use crate::types::schedule::MAX_DELAY;
 
 /// Reads follow-ups from a series of JSON objects, which have the fields of the entries of `send` in a `done` line.
 ///
@@ -183,7 +183,7 @@ impl Serialize for FollowUpObject<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyed::MAX_EFFECTS;
+    use crate::types::keyed::MAX_EFFECTS;
     use crate::worker::{FromWorker, MAX_LINE};
 
     fn read(fields: &str) -> Result<FromWorker, String> {

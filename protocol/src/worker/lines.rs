@@ -1,6 +1,6 @@
 //! Bytes cut into lines, never keeping more than one line may have.
 
-use crate::input::without_bom;
+use crate::types::input::without_bom;
 
 /// A buffer that has grown beyond this is freed once it is empty.
 const IDLE_CAPACITY: usize = 512 << 10;

@@ -7,9 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Delivery, Failure, Message, Progress, Worker, WorkerError};
-use crate::input::path;
-use crate::keyed::{Effects, FollowUp, StateChange};
-use crate::mail::{Headers, NewMessage, Payload};
+use crate::types::input::path;
+use crate::types::keyed::{Effects, FollowUp, StateChange};
+use crate::types::mail::{Headers, NewMessage, Payload};
 
 /// Handles up to `concurrency` messages at once, until the node stops this worker.
 ///

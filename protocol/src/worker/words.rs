@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::effects::{self, EffectFields, RawField};
 use super::{MAX_LINE_TO_WORKER, repair};
-use crate::input::{is_wide_text, without_bom};
-use crate::keyed::{Effects, Marks};
-use crate::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
+use crate::types::input::{is_wide_text, without_bom};
+use crate::types::keyed::{Effects, Marks};
+use crate::types::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
 
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -185,7 +185,7 @@ fn a_nodes_certificate_is_extended_for_the_same_key_and_only_for_its_holder() {
         let new = own.extend(&n1, old.der()).unwrap();
         let files = identity::IdentityFiles::new(Path::new("n1"), &own.pem, &new, &key.serialize_pem());
         assert!(Identity::from_files(&files).unwrap().valid_until() > SystemTime::now() + DAY * 364);
-        assert!(identity::made_at(&[old.der().clone()]).abs_diff(crate::human::now()) < 60_000);
+        assert!(identity::made_at(&[old.der().clone()]).abs_diff(crate::types::human::now()) < 60_000);
         assert!(own.extend(&n2, old.der()).is_err() && foreign.extend(&n1, old.der()).is_err());
     }
 }

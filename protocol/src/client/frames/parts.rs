@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::{FrameError, FrameReader, FrameWriter};
-use crate::codec::{self, ANSWER_LIMIT, CodecError, FRAME_LIMIT};
+use crate::types::codec::{self, ANSWER_LIMIT, CodecError, FRAME_LIMIT};
 
 impl FrameWriter {
     /// Writes an encoded answer without copying it. This waits while the other side takes nothing, so put it under a deadline.

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use super::{FrameError, FrameReader, FrameWriter, encode_question, send_question};
-use crate::message::Channel;
+use crate::types::message::Channel;
 
 /// A transfer makes progress each time that so many bytes have moved. Keep-alives and beats stay below that.
 pub const PROGRESS_BYTES: usize = 4 << 10;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::spec::{ChildSpec, Pool, ProcessSpec, Work};
+use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Work};
 
 /// Gives the processes among and below these children what they do not set themselves.
 pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec) {

@@ -3,7 +3,7 @@
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
 use super::super::values::SpecReader;
-use crate::spec::OnDisconnect;
+use crate::types::spec::OnDisconnect;
 
 const WORDS: [(&str, OnDisconnect); 3] =
     [("stop", OnDisconnect::Stop), ("keep", OnDisconnect::Keep), ("continue", OnDisconnect::Continue)];

@@ -9,10 +9,10 @@ use super::super::scan::{Exclusion, names_in};
 use super::super::sources::Shipment;
 use super::super::spelling::nearest;
 use super::super::values::SpecReader;
-use crate::files::{Checksum, ChildFile};
-use crate::input::misleading_path;
-use crate::package::{Package, PackageKind};
-use crate::spec::{CheckHeaders, ProcessSpec};
+use crate::types::files::{Checksum, ChildFile};
+use crate::types::input::misleading_path;
+use crate::types::package::{Package, PackageKind};
+use crate::types::spec::{CheckHeaders, ProcessSpec};
 
 const ENTRY: &str = "a path such as \"app.py\", or a table such as { from = \"build/app\", to = \"bin/app\" }";
 /// The mode of a file that is not read from the client's disk.

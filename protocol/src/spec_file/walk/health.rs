@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::document::{Element, ElementValue, KeyValue};
 use super::super::keys::{self, AliveKeys, MemberKeys, ReadyKeys};
 use super::super::values::{SpecReader, TableEntries};
-use crate::spec::{CheckHeaders, LivenessCheck, LivenessSpec, NetworkCheck, Ready, ReadyOptions, Recheck};
+use crate::types::spec::{CheckHeaders, LivenessCheck, LivenessSpec, NetworkCheck, Ready, ReadyOptions, Recheck};
 
 impl SpecReader<'_> {
     pub fn ready(&mut self, element: &Element, member: &mut MemberKeys) -> Option<()> {

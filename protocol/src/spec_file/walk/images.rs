@@ -3,8 +3,8 @@
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys};
 use super::super::values::{SpecReader, TableEntries};
-use crate::package::{Image, Mount, PackageKind};
-use crate::spec::{Command, ProcessSpec};
+use crate::types::package::{Image, Mount, PackageKind};
+use crate::types::spec::{Command, ProcessSpec};
 
 impl SpecReader<'_> {
     pub fn image(&mut self, element: &Element, process: &mut ProcessSpec) -> Option<()> {

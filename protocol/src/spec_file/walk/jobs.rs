@@ -2,9 +2,9 @@
 
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
-use crate::cron::{BadCron, CronTimes};
-use crate::job::JobSpec;
-use crate::spec::Restart;
+use crate::spec_file::cron::{BadCron, CronTimes};
+use crate::types::job::JobSpec;
+use crate::types::spec::Restart;
 
 /// The keys that mean nothing without `cron`.
 const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys};
 use super::super::values::SpecReader;
-use crate::ids::Path;
-use crate::spec::{MAX_EXTRA, UpdatePolicy};
+use crate::types::ids::Path;
+use crate::types::spec::{MAX_EXTRA, UpdatePolicy};
 
 impl SpecReader<'_> {
     pub fn update(&mut self, element: &Element) -> Option<UpdatePolicy> {

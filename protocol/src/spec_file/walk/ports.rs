@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys, ServiceKeys};
 use super::super::values::SpecReader;
-use crate::spec::{IpNetwork, NamedPort, ProxyProtocol, ServiceSpec};
+use crate::types::spec::{IpNetwork, NamedPort, ProxyProtocol, ServiceSpec};
 
 impl SpecReader<'_> {
     pub fn named_ports(&mut self, element: &Element) -> Option<Vec<NamedPort>> {

@@ -6,9 +6,11 @@ use super::super::document::{Element, ElementValue};
 use super::super::keys;
 use super::super::spelling::is_one_slip_from;
 use super::super::values::SpecReader;
-use crate::input::misleading_path;
-use crate::mail::MAX_MAIL_BYTES;
-use crate::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown, Signal};
+use crate::types::input::misleading_path;
+use crate::types::mail::MAX_MAIL_BYTES;
+use crate::types::spec::{
+    Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown, Signal,
+};
 
 /// Specs may have variables with these names, because they became keys later.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
@@ -171,7 +173,7 @@ impl SpecReader<'_> {
             ElementValue::Text(_) if self.number(element).is_none() => {
                 self.choice(element, &[("unlimited", Attempts::Unlimited)])
             }
-            _ => self.integer(element, crate::spec::NODE_LOSSES).map(Attempts::Limited),
+            _ => self.integer(element, crate::types::spec::NODE_LOSSES).map(Attempts::Limited),
         }
     }
 

@@ -3,8 +3,8 @@
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
 use super::super::values::SpecReader;
-use crate::cron::{BadCron, CronTimes};
-use crate::spec::{MAX_SCHEDULES, ScheduleSpec};
+use crate::spec_file::cron::{BadCron, CronTimes};
+use crate::types::spec::{MAX_SCHEDULES, ScheduleSpec};
 
 impl SpecReader<'_> {
     /// Adds the schedules of the current member to the policies of the tree. A single one needs no array.

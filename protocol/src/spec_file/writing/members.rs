@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::deploy::HIDDEN;
-use crate::files::Checksum;
-use crate::ids::Path;
-use crate::package::{Package, PackageKind};
-use crate::spec::{
+use crate::types::deploy::HIDDEN;
+use crate::types::files::Checksum;
+use crate::types::ids::Path;
+use crate::types::package::{Package, PackageKind};
+use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
     NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Restart, ScheduleSpec, ServiceSpec, Shutdown, Signal,
     Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,

@@ -1,0 +1,40 @@
+//! The shared types and the codec. This folder imports nothing from the other three.
+
+pub mod added;
+pub mod backup;
+pub mod cause;
+pub mod codec;
+pub(crate) mod cron_fields;
+pub mod deploy;
+pub mod files;
+#[cfg(any(test, feature = "golden"))]
+pub mod golden;
+pub mod human;
+pub mod ids;
+pub mod input;
+pub mod job;
+#[cfg(feature = "json")]
+pub mod json;
+pub mod keyed;
+pub mod live;
+pub mod logs;
+pub mod mail;
+pub mod message;
+pub mod on_demand;
+pub mod operation;
+pub mod package;
+pub mod readiness;
+pub mod rejection;
+pub mod role;
+pub mod safe_text;
+pub mod schedule;
+pub mod sentences;
+pub mod service;
+pub mod session;
+pub(crate) mod signal;
+pub mod spec;
+pub mod task_streams;
+pub mod timestamp;
+pub mod token;
+pub mod trouble;
+pub mod view;

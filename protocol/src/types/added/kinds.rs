@@ -1,0 +1,133 @@
+//! The feature that brought each kind of call, change and observation.
+
+use std::fmt;
+
+use crate::types::backup::RestoreAction;
+use crate::types::codec;
+use crate::types::codec::table::{
+    CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TEAMS, TOKENS, UPGRADE,
+};
+use crate::types::mail::{NewMessage, Settlement, Word};
+use crate::types::message::{Call, Change, Query};
+use crate::types::rejection::Rejection;
+use crate::types::session::Observation;
+use crate::types::token::{TokenChange, TokenRole};
+
+/// The feature that brought this kind of change. It is `None` if every version has it.
+pub fn of_change(change: &Change) -> Option<Feature> {
+    let (since, name) = match change {
+        Change::Send { messages, .. } | Change::SendLater { messages, .. }
+            if messages.iter().any(NewMessage::has_key_or_expiry) =>
+        {
+            return Some(KEYS);
+        }
+        Change::Apply(_)
+        | Change::Delete(_)
+        | Change::Start(_)
+        | Change::Stop(_)
+        | Change::Restart(_)
+        | Change::Drain(_)
+        | Change::Undrain(_)
+        | Change::RemoveNode(_)
+        | Change::RemoveDeadNode(_)
+        | Change::Quarantine(_) => return None,
+        Change::Token(
+            TokenChange::RevokeCertificates { .. } | TokenChange::Create { role: TokenRole::Operator, .. },
+        ) => {
+            return Some(TEAMS);
+        }
+        Change::Token(_) => return Some(TOKENS),
+        Change::OnDemand(_) => (5, "a request about children on demand"),
+        Change::Job(..) => (7, "a request about a job"),
+        Change::DeleteStates { .. } => return Some(KEYS),
+        Change::Planned(_) => return Some(DEPLOYING),
+        Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
+        Change::SendWith(_) => return Some(KEYS),
+        Change::Revert { .. } => (5, "reverting a tree"),
+        Change::Restore(step) if matches!(step.action, RestoreAction::Tree(..)) => (7, "restoring one tree"),
+        Change::Restore(_) => (5, "restoring a backup"),
+        Change::Scale { .. } => (2, "scaling a pool"),
+        Change::ApplyLeaving(..)
+        | Change::DeleteLeaving(..)
+        | Change::Send { .. }
+        | Change::Pause(_)
+        | Change::Resume(_)
+        | Change::Redrive { .. }
+        | Change::PurgeDead { .. }
+        | Change::PurgeWaiting(_) => (2, "a request about mailboxes"),
+        Change::PurgeMessages { .. } => (4, "purging single messages"),
+        Change::SendLater { .. } | Change::CancelScheduled { .. } => return Some(SCHEDULING),
+    };
+    Some(Feature { since, name })
+}
+
+/// The feature that brought this kind of observation. It is `None` if every version has it.
+pub fn of_observation(observation: &Observation) -> Option<Feature> {
+    let (since, name) = match observation {
+        Observation::Started { .. }
+        | Observation::Ready { .. }
+        | Observation::Exited { .. }
+        | Observation::NeverStarted { .. }
+        | Observation::Leaving
+        | Observation::Left
+        | Observation::Kept { .. }
+        | Observation::Stopping { .. } => return None,
+        Observation::Settled(results) if results.iter().any(needs_keys) => return Some(KEYS),
+        Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
+        Observation::Checked { .. } => (5, "a report about a liveness check"),
+        Observation::Restarted(_) => (7, "a report about a restart during an outage"),
+        Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
+    };
+    Some(Feature { since, name })
+}
+
+fn needs_keys(result: &Settlement) -> bool {
+    matches!(result.word, Word::DoneWith(_) | Word::RetryAfter { .. })
+}
+
+/// The feature that brought this kind of query. It is `None` if nodes of every version can be asked.
+fn of_query(query: &Query) -> Option<Feature> {
+    let (since, name) = match query {
+        Query::Tokens(_) => return Some(TOKENS),
+        Query::AllTokens | Query::Revocations => return Some(TEAMS),
+        Query::Where(_) => return Some(SERVICES),
+        Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
+        Query::Troubles => (7, "showing troubles"),
+        Query::Jobs(_) => (7, "listing jobs"),
+        Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
+        Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),
+        Query::Specs(_) => (5, "listing the specs of a tree"),
+        Query::Usage(_) => (5, "showing the resource usage"),
+        Query::Roots => (3, "a summary of all trees"),
+        Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
+        Query::Scheduled { .. } => return Some(SCHEDULING),
+        _ => return None,
+    };
+    Some(Feature { since, name })
+}
+
+/// The newest feature of a call, if no node of protocol version 1 knows it.
+pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
+    const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
+    let kind = match call {
+        Call::Backup => Some(Feature { since: 5, name: "saving a backup" }),
+        Call::StaleBackup => Some(Feature { since: 7, name: "saving a backup without a leader" }),
+        Call::Upgrade { .. } => Some(UPGRADE),
+        Call::Read { query, .. } => of_query(query),
+        Call::Certificate { .. } => Some(Feature { since: 7, name: "renewing the certificate of a running node" }),
+        Call::Files(_) => Some(FILES),
+        Call::Reload(_) => Some(RELOAD),
+        Call::Task(_) => Some(Feature { since: 7, name: "passing on the input and output of a task" }),
+        _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
+    };
+    kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)
+}
+
+impl Feature {
+    /// The refusal of a request that would have to pass through a node of protocol version 1.
+    pub fn refused_by(self, node: impl fmt::Display) -> Rejection {
+        let Self { since, name } = self;
+        let why = format!("{name} needs version {since} of the rules, but node {node} is too old for that: upgrade it");
+        Rejection::BadRequest(why)
+    }
+}

@@ -1,0 +1,104 @@
+//! What a backup consists of, and the steps that restore it. See `docs/backups.md`.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::types::ids::TreeName;
+use crate::types::mail::Payload;
+
+/// One record of a backup. A node streams these records, and the backup file stores them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupRecord {
+    /// The first record.
+    Summary(BackupSummary),
+    /// A piece of the state that fits into one log entry. Only the rules can read it.
+    State(Payload),
+    /// The content of a file that a spec names.
+    File(Bytes),
+    /// The last record. A stream that ends without it is incomplete.
+    End,
+}
+
+/// Where a backup comes from, and what it contains.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct BackupSummary {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// When it was saved, in milliseconds since the Unix epoch.
+    pub saved_at: u64,
+    /// The build of the voter that saved it.
+    pub build: String,
+    /// The version of the rules that the cluster used.
+    pub rules: u32,
+    /// The number of trees.
+    pub trees: u64,
+    /// The number of processes in all trees, whether they ran or not.
+    pub children: u64,
+    /// The number of mailboxes.
+    pub mailboxes: u64,
+    /// The number of messages that were waiting or in flight.
+    pub messages: u64,
+    /// The number of dead letters.
+    pub dead_letters: u64,
+    /// The number of files that were sent with specs.
+    pub files: u64,
+    /// The size of the state, as it counts against the memory of a voter.
+    pub state_bytes: u64,
+}
+
+/// One step of a restore. Only the last step changes what the cluster runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreStep {
+    /// The beginning of the backup's checksum. It keeps the pieces of two backups apart.
+    pub backup: u64,
+    /// What to do.
+    pub action: RestoreAction,
+}
+
+/// What a [`RestoreStep`] does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreAction {
+    /// Checks that the cluster can take the backup, and abandons any unfinished restore.
+    Begin(BackupSummary),
+    /// Stores the next [`BackupRecord::State`].
+    Add {
+        /// The number of pieces before this one.
+        after: u64,
+        /// The piece.
+        piece: Payload,
+    },
+    /// Puts the stored state into effect.
+    Finish {
+        /// The number of pieces.
+        pieces: u64,
+        /// The age of the backup. The older it is, the more numbers its cluster may have used since.
+        age_seconds: u32,
+    },
+    /// Takes a step that restores only this tree. The cluster need not be empty.
+    Tree(TreeName, TreeStep),
+}
+
+/// A step of restoring one tree. The variants work like those of [`RestoreAction`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TreeStep {
+    /// Checks that the cluster can take the tree.
+    Begin {
+        /// The version of the rules in the backup.
+        rules: u32,
+        /// The age of the backup.
+        age_seconds: u32,
+    },
+    /// Stores what the next piece has about the tree.
+    Add {
+        /// The number of pieces before this one.
+        after: u64,
+        /// The piece.
+        piece: Payload,
+    },
+    /// Adds the tree to the cluster, stopped.
+    Finish {
+        /// The number of pieces.
+        pieces: u64,
+    },
+}

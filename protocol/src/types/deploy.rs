@@ -1,0 +1,148 @@
+//! Planned moves, and what a pipeline needs to know about its deploy. See `docs/rolling-updates.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::codec::{self, FRAME_LIMIT};
+use crate::types::ids::{Incarnation, NodeName, Path, TreeName};
+use crate::types::mail::Leftover;
+use crate::types::message::Settled;
+use crate::types::spec::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+
+/// Stands for a value that only admins may see. No valid spec has it, because it contains a NUL character.
+pub const HIDDEN: &str = "\0";
+
+/// A request about planned work.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PlannedChange {
+    /// Moves children when their turn comes. A child that no longer runs on `from` is left out.
+    Move(Vec<Move>),
+    /// Says that a node has the files of runs that are about to move there, or why it has not.
+    FilesFetched {
+        /// The node.
+        node: NodeName,
+        /// The runs.
+        runs: Vec<(Path, Incarnation)>,
+        /// Why the node could not get the files.
+        problem: Option<String>,
+    },
+    /// Works like [`Change::Revert`](crate::message::Change::Revert), but the pools keep the sizes that they have now.
+    RevertKeepingSizes {
+        /// The tree.
+        tree: TreeName,
+        /// The number of the spec; `None` for the previous one.
+        to: Option<u64>,
+        /// What becomes of the messages of mailboxes that this spec does not have.
+        leftover: Leftover,
+    },
+}
+
+/// The move of one child.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// The child.
+    pub path: Path,
+    /// The node on which it runs.
+    pub from: NodeName,
+    /// The node that suits it better.
+    pub to: NodeName,
+}
+
+/// What moves are for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MoveGoal {
+    /// The children at and below a path, or all, are to be spread evenly.
+    Rebalance(Option<Path>),
+    /// The workers of pools are to leave a node.
+    Leave(NodeName),
+}
+
+/// How far the work at and below a path is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Deployment {
+    /// Whether the children are ready.
+    pub settled: Settled,
+    /// The number of the spec that the tree has now.
+    pub spec: u64,
+    /// The [fingerprint](TreeSpec::fingerprint) of that spec.
+    pub fingerprint: u64,
+    /// A sentence about a child that has ended abnormally and is not restarted, or about a stopped tree or job.
+    pub failure: Option<String>,
+    /// How often the children that `update` covers have crashed.
+    pub crashes: u64,
+    /// The children that still wait for their turn to restart or move.
+    pub turns_left: u64,
+    /// The time that the spec grants its children to get ready, beyond the defaults.
+    pub allowance: Duration,
+}
+
+impl Deployment {
+    /// What is known if the cluster can only say whether the children are ready.
+    pub fn new(settled: Settled) -> Self {
+        let allowance = Duration::ZERO;
+        Self { settled, spec: 0, fingerprint: 0, failure: None, crashes: 0, turns_left: 0, allowance }
+    }
+}
+
+impl TreeSpec {
+    /// A number that tells this spec from others. The sizes of pools do not count, because `pando scale` changes them.
+    pub fn fingerprint(&self) -> u64 {
+        let mut spec = self.clone();
+        spec.edit_work(&mut |_, work| pool_of(work).into_iter().for_each(|pool| pool.count = 1));
+        // This is FNV-1a, which every build computes alike.
+        let bytes = codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default();
+        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+    }
+
+    /// Gives each pool the size that it has in `current`.
+    pub fn keep_sizes_of(&mut self, current: &Self) {
+        let mut sizes = std::collections::BTreeMap::new();
+        current.clone().edit_work(&mut |path, work| sizes.extend(pool_of(work).map(|pool| (path, pool.count))));
+        self.edit_work(&mut |path, work| {
+            if let Some((pool, count)) = pool_of(work).zip(sizes.get(&path)) {
+                pool.count = *count;
+            }
+        });
+    }
+
+    /// Replaces the values of `env`, of headers and of URLs with [`HIDDEN`].
+    pub fn hide_secrets(&mut self) {
+        self.edit_work(&mut |_, work| {
+            if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
+                hide_secrets(Arc::make_mut(process));
+            }
+        });
+    }
+
+    /// Visits each process and pool.
+    pub(crate) fn edit_work(&mut self, edit: &mut dyn FnMut(Path, &mut Work)) {
+        fn visit(at: &Path, supervisor: &mut SupervisorSpec, edit: &mut dyn FnMut(Path, &mut Work)) {
+            for child in &mut supervisor.children {
+                match &mut child.work {
+                    Work::Supervisor(below) => visit(&at.child(&child.id), below, edit),
+                    work => edit(at.child(&child.id), work),
+                }
+            }
+        }
+        visit(&Path::root(&self.name), &mut self.root, edit);
+    }
+}
+
+/// A template is no such pool, because its `count` is a limit.
+fn pool_of(work: &mut Work) -> Option<&mut Pool> {
+    if let Work::Pool(pool) = work { Some(pool).filter(|pool| pool.process.parameters().is_none()) } else { None }
+}
+
+fn hide_secrets(process: &mut ProcessSpec) {
+    let ProcessSpec { env, check_options, download_headers, files, packages, image, .. } = process;
+    let checks = check_options.iter_mut().flat_map(|checks| [&mut checks.ready.headers, &mut checks.alive_headers]);
+    let values = checks.chain(download_headers.values_mut()).chain([env]).flat_map(|map| map.values_mut());
+    let packages = packages.iter_mut().chain(image.iter_mut().map(|image| &mut image.archive));
+    let urls = files.iter_mut().map(|file| &mut file.url).chain(packages.map(|package| &mut package.url));
+    values.chain(urls.flatten()).for_each(|value| *value = HIDDEN.into());
+}

@@ -1,0 +1,117 @@
+//! Checks for text that people type or save: addresses, paths and encodings. Nodes and the command line share them.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use crate::types::ids::{BadName, Path};
+use crate::types::spec::Signal;
+
+/// Reads the `host:port` at which a node is reached. It does not resolve the host.
+///
+/// # Errors
+/// Nobody could connect to such an address. The error says what to write instead.
+pub fn address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let refuse = |why: &str| Err(format!("{text:?} {why}"));
+    if let Some((scheme, _)) = text.split_once("://") {
+        return refuse(&format!("is a URL: write only host:port, without {}://", scheme.escape_debug()));
+    }
+    if text.contains(|c: char| c.is_whitespace() || c == ';') {
+        return refuse("contains a blank or a semicolon: write host:port, and separate several addresses with commas");
+    }
+    if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        let brackets = if ip.is_ipv6() { " (an IPv6 address stands in brackets, and the port follows)" } else { "" };
+        return refuse(&format!("has no port: write {}{brackets}", SocketAddr::new(ip, 7400)));
+    }
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return refuse("is not host:port: it has no port, such as :7400");
+    };
+    if !matches!(port.parse::<u16>(), Ok(1..)) {
+        return refuse("is not host:port: expected a port from 1 to 65535, such as 7400");
+    }
+    match text.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() || address.ip().is_multicast() => {
+            refuse("names no single machine, so nobody can connect to it: write the node's own IP address or host name")
+        }
+        Err(_) if !is_host_name(host) => {
+            refuse("has no valid host: write an address such as 10.0.0.1:7400, [::1]:7400 or n1.example.com:7400")
+        }
+        _ => Ok(text.to_owned()),
+    }
+}
+
+fn is_host_name(host: &str) -> bool {
+    let is_label =
+        |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
+    let is_mistyped_ip = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    !is_mistyped_ip && host.strip_suffix('.').unwrap_or(host).split('.').all(is_label)
+}
+
+/// Reads a path; the leading slash may be left out.
+///
+/// # Errors
+/// It is none.
+pub fn path(text: &str) -> Result<Path, String> {
+    let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
+    let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
+    trimmed.parse().map_err(|error: BadName| error.to_string())
+}
+
+/// Reads the name or number of a signal.
+///
+/// # Errors
+/// No signal has it. The error lists the names.
+pub fn signal(text: &str) -> Result<Signal, String> {
+    Signal::named(text).ok_or_else(|| {
+        let names: Vec<&str> = Signal::names().collect();
+        format!("{text:?} is not a signal: expected a number from 1 to 64 or one of {}", names.join(", "))
+    })
+}
+
+/// Reads the path of a folder on this machine that may have to be created.
+///
+/// # Errors
+/// The path is empty, or it is [misleading](misleading_path) and no folder has that literal name.
+pub fn folder(text: OsString) -> Result<PathBuf, String> {
+    let (path, text) = (PathBuf::from(&text), text.to_string_lossy());
+    match misleading_path(&text) {
+        _ if text.is_empty() => Err("expected the path of a folder".into()),
+        Some(why) if !path.exists() => Err(format!("{text:?}: {why}")),
+        _ => Ok(path),
+    }
+}
+
+/// Says why a path will not lead where its author expects, if it was written for a shell, another tool or Windows.
+pub fn misleading_path(path: &str) -> Option<&'static str> {
+    let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
+    if path.starts_with('~') || path.split('$').skip(1).any(begins_name) {
+        Some("~ and $NAME are not expanded: write the whole path, from /")
+    } else if path.strip_prefix('%').is_some_and(begins_name) || path.contains("%(") || path.contains("{{") {
+        Some("placeholders are not expanded: write the whole path, from /")
+    } else if matches!(path.as_bytes(), [_, b':', b'/' | b'\\', ..] | [b'\\', ..] | [b'.', b'\\', ..]) {
+        Some("this is a Windows path, and nodes run on Linux: write the whole path, from /")
+    } else if path.trim() != path || path.starts_with(['"', '\'']) {
+        Some("the blanks, line ends or quotes around this path would become part of its name: remove them")
+    } else {
+        None
+    }
+}
+
+/// Removes the byte order mark that Windows programs put before UTF-8 text.
+pub fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// Whether a file begins like UTF-16 or UTF-32 text: with such a byte order mark, or with zeros between its letters.
+pub fn is_wide_text(start: &[u8]) -> bool {
+    matches!(
+        start,
+        [0xff, 0xfe, ..]
+            | [0xfe, 0xff, ..]
+            | [0, 0, 0xfe, 0xff, ..]
+            | [1..=255, 0, 1..=255, 0, ..]
+            | [0, 1..=255, 0, 1..=255, ..]
+            | [1..=255, 0, b'\n']
+    )
+}

@@ -1,0 +1,295 @@
+//! The JSON that `--output json` and the HTTP API share, if it differs from the rows that nodes send.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::types::ids::{Incarnation, NodeName, Path, TokenName};
+use crate::types::keyed::Marks;
+use crate::types::mail::{DeadLetterRow, Duplicates, MessageRow, Sent, Shown};
+use crate::types::message::{Difference, DifferenceKind, LogLine, ViewAge};
+use crate::types::trouble::Trouble;
+use crate::types::view::{BuildRow, ClusterRow, EventRow, MemberRow, NodeRow, TreeRow, VoterRow};
+
+/// The cluster at a glance.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct StatusJson {
+    /// The voters and the leader.
+    #[serde(flatten)]
+    pub cluster: ClusterJson,
+    /// The nodes.
+    pub nodes: Vec<NodeRow>,
+    /// The root of each tree.
+    pub trees: Vec<TreeRow>,
+    /// The age of the oldest part of this answer.
+    pub view: ViewAge,
+}
+
+/// The view that can be trusted least: unconfirmed before confirmed, then the oldest.
+pub fn weakest([first, second, third]: [ViewAge; 3]) -> ViewAge {
+    let trust = |view: &ViewAge| (view.confirmed, std::cmp::Reverse(view.age_ms));
+    [second, third].into_iter().fold(first, |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest })
+}
+
+/// The voters and the leader, with the age of the view.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterStatusJson {
+    /// The voters and the leader.
+    #[serde(flatten)]
+    pub cluster: ClusterJson,
+    /// The age of this answer.
+    pub view: ViewAge,
+}
+
+/// The voters and the leader.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterJson {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The leader, if there is one.
+    pub leader: Option<NodeName>,
+    /// The Raft term.
+    term: u64,
+    /// The last log index that the answering node has applied.
+    applied: u64,
+    cluster_time_ms: u64,
+    voters: Vec<VoterJson>,
+    /// The version of the rules that the cluster uses.
+    rules: Option<u32>,
+    builds: Vec<BuildRow>,
+    /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it, from version 7 of the rules on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    /// Slow disks, wrong clocks, stalled mailboxes and the like. Only the status has them, and only if there are any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub troubles: Vec<Trouble>,
+}
+
+impl ClusterJson {
+    /// The same with these troubles.
+    #[must_use]
+    pub fn with_troubles(self, troubles: Vec<Trouble>) -> Self {
+        Self { troubles, ..self }
+    }
+
+    /// The same with the id of the cluster.
+    #[must_use]
+    pub fn with_id(self, id: Option<crate::types::ids::ClusterId>) -> Self {
+        Self { id: id.map(|id| id.to_string()), ..self }
+    }
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct VoterJson {
+    name: NodeName,
+    /// This is text, because many readers of JSON round numbers of 64 bits.
+    raft_id: String,
+    address: String,
+    /// How many log entries the voter is behind the leader.
+    lag: Option<u64>,
+}
+
+impl From<ClusterRow> for ClusterJson {
+    fn from(row: ClusterRow) -> Self {
+        let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = row;
+        let voter =
+            |VoterRow { name, raft_id, address, lag }| VoterJson { name, raft_id: raft_id.to_string(), address, lag };
+        let voters = voters.into_iter().map(voter).collect();
+        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds, id: None, troubles: Vec::new() }
+    }
+}
+
+/// A voter or learner.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct MemberJson {
+    #[serde(flatten)]
+    row: MemberRow,
+    /// The same as `raft_id`. JavaScript and jq round numbers that are so large.
+    raft_id_text: String,
+}
+
+impl From<MemberRow> for MemberJson {
+    fn from(row: MemberRow) -> Self {
+        Self { raft_id_text: row.raft_id.to_string(), row }
+    }
+}
+
+/// What a change does to one supervisor or child.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DifferenceJson {
+    /// How many processes a rolling update replaces at a time. It is left out if the change does not wait for its turn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_once: Option<u32>,
+    /// The keys of the spec that differ.
+    keys: Vec<String>,
+    path: Path,
+    /// The stopped supervisor or removed child that delays the start. It is left out if nothing does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<Path>,
+    what: DifferenceKind,
+}
+
+impl From<Difference> for DifferenceJson {
+    fn from(Difference { path, what, keys, waits_for, at_once }: Difference) -> Self {
+        Self { at_once, keys, path, waits_for, what }
+    }
+}
+
+/// One event.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct EventJson {
+    /// Events are numbered from 1, without gaps.
+    number: u64,
+    cluster_time_ms: u64,
+    /// Milliseconds since the Unix epoch.
+    at: u64,
+    /// A stable word, such as `child_exited`.
+    kind: String,
+    path: Option<Path>,
+    node: Option<NodeName>,
+    text: String,
+    /// Who made the request: the name in a certificate, or `token NAME`. It is left out if no request caused the event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+}
+
+impl From<EventRow> for EventJson {
+    fn from(EventRow { number, cluster_time_ms, at, kind, path, node, text, by }: EventRow) -> Self {
+        Self { number, cluster_time_ms, at, kind, path, node, text, by }
+    }
+}
+
+/// A line that a child wrote.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LogJson {
+    node: NodeName,
+    incarnation: Incarnation,
+    /// Milliseconds since the Unix epoch.
+    at: u64,
+    /// Either `stdout` or `stderr`.
+    stream: &'static str,
+    line: String,
+    path: Path,
+    /// Whether the rest of the line follows in a later row.
+    continues: bool,
+}
+
+impl LogJson {
+    /// A line from the logs at and below `asked`.
+    pub fn new(line: LogLine, asked: &Path) -> Self {
+        let LogLine { node, incarnation, at, is_stderr, line, path, continues, position: _ } = line;
+        let (stream, path) = (if is_stderr { "stderr" } else { "stdout" }, path.unwrap_or_else(|| asked.clone()));
+        let at = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
+        Self { node, incarnation, at, stream, line, path, continues }
+    }
+}
+
+/// What was sent.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SentJson {
+    /// The mailbox.
+    pub path: Path,
+    /// The id of a single message. It is `null` for several.
+    pub id: Option<String>,
+    /// How many messages are new.
+    pub accepted: u64,
+    /// How many were known by their ids already, and were not sent again.
+    pub known: u64,
+    /// The states of the known messages. It is left out if there are none.
+    #[serde(skip_serializing_if = "has_no_duplicates")]
+    pub known_as: Duplicates,
+    /// When the new messages are due, in milliseconds since the Unix epoch. It is left out if none was scheduled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub due: Option<u64>,
+}
+
+impl SentJson {
+    /// The outcome of one request.
+    pub fn new(path: Path, id: Option<String>, sent: &Sent) -> Self {
+        Self {
+            path,
+            id,
+            accepted: sent.accepted,
+            known: sent.known.len() as u64,
+            known_as: sent.duplicates,
+            due: sent.due,
+        }
+    }
+}
+
+fn has_no_duplicates(duplicates: &Duplicates) -> bool {
+    *duplicates == Duplicates::default()
+}
+
+/// A message that is scheduled, waits or is in flight.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MessageRow)]
+pub struct MessageJson {
+    // Generated clients know this schema by the name of the row, so the row cannot be a schema of its own.
+    #[serde(flatten)]
+    #[schema(inline)]
+    row: MessageRow,
+    /// Its key.
+    key: Option<String>,
+    /// When it expires, in milliseconds since the Unix epoch.
+    expires: Option<u64>,
+}
+
+impl MessageJson {
+    /// The JSON of each row.
+    pub fn list(rows: Vec<MessageRow>) -> Vec<Self> {
+        rows.into_iter().map(Self::from).collect()
+    }
+}
+
+impl From<MessageRow> for MessageJson {
+    fn from(mut row: MessageRow) -> Self {
+        let Marks { key, expires, state: _ } = Marks::take_from(&mut row.headers);
+        Self { row, key, expires }
+    }
+}
+
+/// A dead letter.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = DeadLetterRow)]
+pub struct DeadLetterJson {
+    #[serde(flatten)]
+    #[schema(inline)]
+    row: DeadLetterRow,
+    /// Its key.
+    key: Option<String>,
+    /// The state that it met, if there was one and it is UTF-8.
+    state: Option<String>,
+    /// The state that it met, if it is not UTF-8.
+    state_base64: Option<String>,
+    /// Its expiry, in milliseconds since the Unix epoch.
+    expires: Option<u64>,
+}
+
+impl DeadLetterJson {
+    /// The JSON of each row.
+    pub fn list(rows: Vec<DeadLetterRow>) -> Vec<Self> {
+        rows.into_iter().map(Self::from).collect()
+    }
+}
+
+impl From<DeadLetterRow> for DeadLetterJson {
+    fn from(mut row: DeadLetterRow) -> Self {
+        let Marks { key, expires, state } = Marks::take_from(&mut row.headers);
+        let (state, state_base64) = match state.map(|state| state.shown()) {
+            Some(Shown::Text(text)) => (Some(text), None),
+            Some(Shown::Base64(encoded)) => (None, Some(encoded)),
+            None => (None, None),
+        };
+        Self { row, key, state, state_base64, expires }
+    }
+}
+
+/// A token that was just created.
+#[derive(Serialize, ToSchema)]
+pub struct NewTokenJson {
+    /// Its name.
+    pub name: TokenName,
+    /// Its secret, which is shown only this once.
+    pub token: String,
+}

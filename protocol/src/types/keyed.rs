@@ -1,0 +1,270 @@
+//! Keys, their state, and follow-up messages. See `docs/mailboxes.md#keys-and-state`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::ids::{NodeName, Path};
+use crate::types::mail::{Headers, MESSAGE_OVERHEAD, NewMessage, Payload, REDELIVERED, Shown};
+use crate::types::schedule::{MAX_DELAY, SendTime};
+
+/// The most bytes in a key.
+pub const MAX_KEY: usize = 256;
+/// The most bytes in the state of a key.
+pub const MAX_STATE: usize = 64 << 10;
+/// The most that the reply, the state and the follow-ups of one `done` may weigh together.
+pub const MAX_EFFECTS: usize = 2 << 20;
+/// What a header of a follow-up weighs beside its name and value. Without it, many tiny headers could overflow a frame.
+const HEADER_OVERHEAD: usize = 18;
+
+/// Checks a key.
+///
+/// # Errors
+/// The rest of a sentence about a message, which says what is wrong.
+pub fn check_key(key: &str) -> Result<(), String> {
+    if key.is_empty() {
+        return Err("its key is empty: give it a key, or leave the key out".into());
+    }
+    if key.len() > MAX_KEY {
+        return Err(format!("its key has {} bytes, and at most {MAX_KEY} are allowed", key.len()));
+    }
+    if key.contains(char::is_control) {
+        return Err(format!("its key {key:?} has a control character in it"));
+    }
+    Ok(())
+}
+
+/// Checks the time after which a message expires.
+///
+/// # Errors
+/// The rest of a sentence about a message, which says what is wrong.
+pub fn check_expiry(expires: Duration) -> Result<(), String> {
+    if expires.is_zero() || expires > MAX_DELAY {
+        return Err("its expiry must be more than zero and at most ten years".into());
+    }
+    Ok(())
+}
+
+/// Everything that takes effect together if a handler succeeds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Effects {
+    /// The reply for the sender, if it has asked for one.
+    pub reply: Option<Payload>,
+    /// What becomes of the state of the message's key.
+    pub state: StateChange,
+    /// The messages to send, in order.
+    pub follow_ups: Vec<FollowUp>,
+}
+
+impl Effects {
+    /// What counts against [`MAX_EFFECTS`].
+    pub fn weight(&self) -> usize {
+        let state = if let StateChange::Replace(state) = &self.state { state.len() } else { 0 };
+        let follow_ups = self.follow_ups.iter().map(|FollowUp { to, message, .. }| {
+            to.as_str().len() + message.weight() as usize + message.headers.len() * HEADER_OVERHEAD
+        });
+        self.reply.as_ref().map_or(0, Payload::len) + state + follow_ups.sum::<usize>()
+    }
+
+    /// Checks the size of the state and of the whole.
+    ///
+    /// # Errors
+    /// A sentence that names the limit.
+    pub fn check_size(&self) -> Result<(), String> {
+        if let StateChange::Replace(state) = &self.state
+            && state.len() > MAX_STATE
+        {
+            return Err(format!("the new state has {} bytes, and at most {MAX_STATE} are allowed", state.len()));
+        }
+        match self.weight() {
+            ..=MAX_EFFECTS => Ok(()),
+            bytes => Err(format!(
+                "the reply, the state and the follow-ups have {bytes} bytes together, and at most {MAX_EFFECTS} are allowed"
+            )),
+        }
+    }
+}
+
+/// What a handler does with the state of its key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateChange {
+    /// The state stays as it is.
+    #[default]
+    Keep,
+    /// These bytes are the new state.
+    Replace(Payload),
+    /// The key has no state any more.
+    Delete,
+}
+
+/// A message that is sent if its handler succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FollowUp {
+    /// The worker or pool.
+    pub to: Path,
+    /// The message.
+    pub message: NewMessage,
+    /// How long it stays scheduled. Zero enqueues it at once.
+    pub delay: Duration,
+}
+
+impl FollowUp {
+    /// A follow-up without a delay.
+    pub fn new(to: Path, message: NewMessage) -> Self {
+        Self { to, message, delay: Duration::ZERO }
+    }
+}
+
+/// A request to send messages, with everything that the older requests cannot say.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sending {
+    /// The worker or pool.
+    pub to: Path,
+    /// The messages. All of them are accepted, or none.
+    pub messages: Vec<NewMessage>,
+    /// Who gets the reply, by the name in its certificate. That needs exactly one message.
+    pub asks: Option<NodeName>,
+    /// When the messages are due. `None` enqueues them at once.
+    pub when: Option<SendTime>,
+    /// Set if a node sends for one of its children. The node must be the caller. The rules check that the child runs there,
+    /// and that it may use the mailbox.
+    pub child: Option<(NodeName, Path)>,
+}
+
+impl Sending {
+    /// Sends the messages at once, without asking for a reply.
+    pub fn new(to: Path, messages: Vec<NewMessage>) -> Self {
+        Self { to, messages, asks: None, when: None, child: None }
+    }
+}
+
+/// The released [`NewMessage`] cannot gain fields, so reserved headers carry its key and its expiry to the mailbox.
+impl NewMessage {
+    /// Gives it a key. Messages with the same key run one at a time and in order, and share a state.
+    #[must_use]
+    pub fn with_key(mut self, key: impl Into<String>) -> Self {
+        self.headers.insert(KEY.into(), key.into());
+        self
+    }
+
+    /// Makes it a dead letter if it waits for a worker this long after it was enqueued.
+    #[must_use]
+    pub fn expiring_after(mut self, time: Duration) -> Self {
+        self.headers.insert(EXPIRES_AFTER.into(), time.as_nanos().div_ceil(1_000_000).to_string());
+        self
+    }
+
+    /// Its key.
+    pub fn key(&self) -> Option<&str> {
+        self.headers.get(KEY).map(String::as_str)
+    }
+
+    /// Whether only version 7 of the rules can take it.
+    pub fn has_key_or_expiry(&self) -> bool {
+        self.headers.contains_key(KEY) || self.headers.contains_key(EXPIRES_AFTER)
+    }
+
+    /// Removes its key and its expiry from its headers, and returns them.
+    ///
+    /// # Errors
+    /// The rest of a sentence about the message, which says what is wrong with them or with a header.
+    pub fn take_key_and_expiry(&mut self) -> Result<(Option<String>, Option<Duration>), String> {
+        if self.headers.is_empty() {
+            return Ok((None, None));
+        }
+        let key = self.headers.remove(KEY);
+        let millis = self.headers.remove(EXPIRES_AFTER).map(|millis| millis.parse().unwrap_or(u64::MAX));
+        let expiry = millis.map(Duration::from_millis);
+        key.as_deref().map_or(Ok(()), check_key)?;
+        expiry.map_or(Ok(()), check_expiry)?;
+        match [REDELIVERED, STATE, STATE_BASE64, EXPIRES].iter().find(|name| self.headers.contains_key(**name)) {
+            Some(name) => Err(format!("Pando itself uses the header {name:?}: choose another name")),
+            None => Ok((key, expiry)),
+        }
+    }
+}
+
+/// The key, state and expiry of a message, as they travel in the headers of a [`Hand`](crate::mail::Hand), a
+/// [`MessageRow`](crate::mail::MessageRow) or a [`DeadLetterRow`](crate::mail::DeadLetterRow). Those released types cannot gain
+/// fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Marks {
+    /// The key.
+    pub key: Option<String>,
+    /// The state that the message meets, or that a dead letter has met.
+    pub state: Option<Payload>,
+    /// When it expires, in milliseconds since the Unix epoch. Only a row has this.
+    pub expires: Option<u64>,
+}
+
+const KEY: &str = "pando=key";
+const STATE: &str = "pando=state";
+const STATE_BASE64: &str = "pando=state_base64";
+const EXPIRES: &str = "pando=expires";
+const EXPIRES_AFTER: &str = "pando=expires_after";
+
+impl Marks {
+    /// Makes the headers carry exactly these marks.
+    pub fn put_into(self, headers: &mut Headers) {
+        if !headers.is_empty() {
+            Self::take_from(headers);
+        }
+        headers.extend(self.key.map(|key| (KEY.into(), key)));
+        headers.extend(self.expires.map(|time| (EXPIRES.into(), time.to_string())));
+        headers.extend(self.state.map(|state| match state.shown() {
+            Shown::Text(text) => (STATE.into(), text),
+            Shown::Base64(text) => (STATE_BASE64.into(), text),
+        }));
+    }
+
+    /// Removes the marks from the headers, so that only those of the sender are left.
+    pub fn take_from(headers: &mut Headers) -> Self {
+        let text = headers.remove(STATE).map(|text| text.into_bytes().into());
+        let binary = headers.remove(STATE_BASE64).and_then(|text| Payload::from_base64(&text).ok());
+        let expires = headers.remove(EXPIRES).and_then(|time| time.parse().ok());
+        Self { key: headers.remove(KEY), state: text.or(binary), expires }
+    }
+}
+
+/// What the state of a key counts against `max_bytes`.
+pub fn state_weight(key: &str, state: &Payload) -> u64 {
+    (key.len() + state.len()) as u64 + MESSAGE_OVERHEAD
+}
+
+/// A key that has state or messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct KeyRow {
+    /// The key.
+    pub key: String,
+    /// The length of its state. It is `None` if the key has no state.
+    pub bytes: Option<u64>,
+    /// Its state as text. This is only the beginning, unless whole states were requested.
+    pub state: String,
+    /// Its whole state as base64, if whole states were requested and it is not UTF-8.
+    pub state_base64: Option<String>,
+    /// Its messages that wait or are in flight.
+    pub messages: u64,
+    /// The id of the dead letter that holds the key.
+    pub held_by: Option<String>,
+}
+
+/// The keys of a mailbox in numbers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct KeySummary {
+    /// The keys that have state.
+    pub states: u64,
+    /// What their state counts against `max_bytes`.
+    pub state_bytes: u64,
+    /// The messages that wait behind another message of their key.
+    pub behind: u64,
+    /// The keys that dead letters hold.
+    pub held: u64,
+}

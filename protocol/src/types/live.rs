@@ -1,0 +1,73 @@
+//! The status and the resource usage of a running child. They change too often for the log, so only its node has them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::spec::ResourceLimits;
+
+/// What a node says about one of its runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct LiveRun {
+    /// The last `STATUS=` that the child sent.
+    pub status: Option<String>,
+    /// Whether it has sent `RELOADING=1`, and no `READY=1` since.
+    pub reloading: bool,
+    /// Whether it has sent `STOPPING=1`.
+    pub stopping: bool,
+    /// How often it has sent `RELOADING=1`. It is `None` if the child has no `$NOTIFY_SOCKET`.
+    pub reloads: Option<u64>,
+    /// What it uses. It is `None` if the query did not ask for that.
+    pub usage: Option<ResourceUsage>,
+}
+
+impl LiveRun {
+    /// The child's own status for people, such as `reloading: 3 of 8 files read`.
+    pub fn status_text(&self) -> String {
+        let activity = self.stopping.then_some("stopping").or(self.reloading.then_some("reloading"));
+        activity.into_iter().chain(self.status.as_deref()).collect::<Vec<_>>().join(": ")
+    }
+}
+
+/// What all processes of a run use together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct ResourceUsage {
+    /// Bytes of memory.
+    pub memory_bytes: u64,
+    /// Milliseconds of CPU time since the start.
+    pub cpu_ms: u64,
+    /// Percent of one core, since the previous measurement or else since the start.
+    pub cpu_percent: u32,
+    /// The limits of the run.
+    pub limits: ResourceLimits,
+}
+
+impl ResourceUsage {
+    /// The memory for people, such as `12.5 MiB of 256 MiB`.
+    pub fn memory_text(&self) -> String {
+        let limit = self.limits.memory.map(|limit| format!(" of {}", MemorySize(limit)));
+        format!("{}{}", MemorySize(self.memory_bytes), limit.unwrap_or_default())
+    }
+
+    /// The CPU load for people, such as `12% of 50%`.
+    pub fn cpu_text(&self) -> String {
+        let limit = self.limits.millicores.map(|limit| format!(" of {}%", limit / 10));
+        format!("{}%{}", self.cpu_percent, limit.unwrap_or_default())
+    }
+}
+
+/// Shows bytes as `1.5 MiB` or `2 GiB`. The rules store this text, so a change needs a new version of them.
+#[derive(Debug, Clone, Copy)]
+pub struct MemorySize(pub u64);
+
+impl fmt::Display for MemorySize {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (shift, unit) = if self.0 < 1 << 30 { (20, "MiB") } else { (30, "GiB") };
+        match (u128::from(self.0) * 10 + (1 << (shift - 1))) >> shift {
+            tenths if tenths % 10 == 0 => write!(f, "{} {unit}", tenths / 10),
+            tenths => write!(f, "{}.{} {unit}", tenths / 10, tenths % 10),
+        }
+    }
+}

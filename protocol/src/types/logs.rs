@@ -1,0 +1,231 @@
+//! Which log lines a client asks for, and how a broken stream of them resumes without gaps or repetitions.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::codec::table as added;
+use crate::types::ids::{Incarnation, NodeName, Path};
+use crate::types::message::{Call, Item, LogLine};
+
+/// Shown after a part of a line if the rest follows later.
+pub const CONTINUES_MARK: &str = " [line continues]";
+/// An older node knows no positions. After a break it is asked for so many lines, and known ones are left out.
+const OVERLAP: u32 = 1_000;
+
+/// A place in the log of one child on one node. It does not depend on the clock, and rotation does not change it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// Identifies an unbroken series of files. A new series begins if somebody removes or empties the newest file.
+    pub series: u32,
+    /// Bytes since the start of the series.
+    pub offset: u64,
+}
+
+/// How far each log of one node has been read. A log that is not listed is read from its start.
+pub type LogPositions = BTreeMap<Path, LogPosition>;
+
+/// Options of [`Call::Logs`]. A client that sends them also gets [`Item::LogStart`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReadOptions {
+    /// Leaves out stored lines from before this time, counted from the Unix epoch.
+    pub since: Option<Duration>,
+    /// Includes the children below the path.
+    pub recursive: bool,
+    /// Set if the request continues a stream that broke.
+    pub resume: Option<LogResume>,
+    /// Asks only this node.
+    #[serde(default, with = "added::LogNode")]
+    pub node: Option<NodeName>,
+}
+
+/// Says where a stream continues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogResume {
+    /// The positions of the nodes that have answered before.
+    pub positions: BTreeMap<NodeName, LogPositions>,
+    /// When following began. The other nodes send all lines since then.
+    pub began: Duration,
+    /// The tail of the first request. The other nodes send at least so many lines.
+    pub tail: u32,
+}
+
+/// The fields of [`Call::Logs`] as one value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogRequest {
+    /// The child or supervisor.
+    pub path: Path,
+    /// The number of lines from the end of each log.
+    pub tail: u32,
+    /// Whether new lines are sent as they are written.
+    pub follow: bool,
+    /// Further options.
+    pub options: LogReadOptions,
+}
+
+impl LogRequest {
+    /// Asks for the lines at and below a path. Without `tail`, these are all lines since `since`, or else the last 100.
+    pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
+        let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
+        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None, node: None } }
+    }
+}
+
+impl From<LogRequest> for Call {
+    fn from(LogRequest { path, tail, follow, options }: LogRequest) -> Self {
+        Self::Logs { path, tail, follow, options: Some(options) }
+    }
+}
+
+/// Remembers how far a stream has come.
+#[derive(Debug)]
+pub struct LogProgress {
+    request: LogRequest,
+    resume: LogResume,
+    has_resumed: bool,
+    /// The last line of each node. It stands in for the position if an older node takes part.
+    last: BTreeMap<NodeName, LastLine>,
+    /// Nodes that may send known lines again, up to this line.
+    repeated: BTreeMap<NodeName, LastLine>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct LastLine {
+    written: (Incarnation, Duration),
+    /// The number of lines of that millisecond.
+    count: u64,
+    /// Whether the resumed stream is known to begin before that millisecond.
+    overlaps: bool,
+}
+
+impl LogProgress {
+    /// The progress of a stream that began at `began`, counted from the Unix epoch.
+    pub fn new(request: LogRequest, began: Duration) -> Self {
+        let first = LogResume { positions: BTreeMap::new(), began, tail: request.tail };
+        let resume = request.options.resume.clone().unwrap_or(first);
+        Self { request, resume, has_resumed: false, last: BTreeMap::new(), repeated: BTreeMap::new() }
+    }
+
+    /// The request to send. With `again` it asks for what has not arrived yet.
+    pub fn request(&mut self, again: bool) -> LogRequest {
+        let mut request = self.request.clone();
+        if again {
+            (self.has_resumed, self.repeated) = (true, self.last.clone());
+            request.tail = request.tail.max(OVERLAP);
+            request.options.resume = Some(self.resume.clone());
+        }
+        request
+    }
+
+    /// Where a stream would continue after the items that have arrived.
+    pub fn position(&self) -> &LogResume {
+        &self.resume
+    }
+
+    /// Records an item, and adds it to `new` unless it has arrived before or was not asked for.
+    pub fn receive(&mut self, item: Item, new: &mut Vec<Item>) {
+        match &item {
+            Item::LogStart { node, positions } => {
+                let had_positions = self.resume.positions.insert(node.clone(), positions.clone()).is_some();
+                if had_positions {
+                    self.repeated.remove(node);
+                }
+            }
+            Item::Log(line) => {
+                self.advance(line);
+                if self.is_repeated(line, new) || self.is_too_old(line) {
+                    return;
+                }
+                let (last, written) = (self.last.entry(line.node.clone()).or_default(), (line.incarnation, line.at));
+                last.count = if last.written == written { last.count + 1 } else { 1 };
+                last.written = written;
+            }
+            Item::Event(_) | Item::Failed(_) | Item::Note(_) | Item::Backup(_) => {}
+        }
+        new.push(item);
+    }
+
+    fn advance(&mut self, line: &LogLine) {
+        match (line.position, self.resume.positions.get_mut(&line.node)) {
+            (Some(position), Some(positions)) => {
+                positions.insert(line.path.as_ref().unwrap_or(&self.request.path).clone(), position);
+            }
+            _ => _ = self.resume.positions.remove(&line.node),
+        }
+    }
+
+    /// Older nodes ignore the options, so their lines are filtered here.
+    fn is_too_old(&self, line: &LogLine) -> bool {
+        let only_new = self.has_resumed && self.resume.tail == 0 && !self.last.contains_key(&line.node);
+        let oldest = self.request.options.since.max(only_new.then_some(self.resume.began));
+        line.position.is_none() && Some(line.at) < oldest
+    }
+
+    fn is_repeated(&mut self, line: &LogLine, notes: &mut Vec<Item>) -> bool {
+        let Some(last) = self.repeated.get_mut(&line.node) else { return false };
+        let order = (line.incarnation, line.at).cmp(&last.written);
+        if !std::mem::replace(&mut last.overlaps, true) && order.is_ge() {
+            notes.push(Item::Note(format!("lines of {} may be missing here: the connection was lost", line.node)));
+        }
+        match order {
+            Ordering::Less => {}
+            Ordering::Equal if last.count > 1 => last.count -= 1,
+            Ordering::Equal | Ordering::Greater => _ = self.repeated.remove(&line.node),
+        }
+        order.is_le()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn progress() -> LogProgress {
+        let request =
+            LogRequest { path: "/t/a".parse().unwrap(), tail: 9, follow: true, options: LogReadOptions::default() };
+        LogProgress::new(request, Duration::ZERO)
+    }
+
+    fn line(at: u64, offset: Option<u64>) -> Item {
+        Item::Log(LogLine {
+            node: "n1".parse().unwrap(),
+            incarnation: Incarnation(1),
+            at: Duration::from_millis(at),
+            is_stderr: false,
+            line: String::new(),
+            path: None,
+            continues: false,
+            position: offset.map(|offset| LogPosition { series: 1, offset }),
+        })
+    }
+
+    fn receive(progress: &mut LogProgress, items: &[Item]) -> Vec<Item> {
+        let mut new = Vec::new();
+        items.iter().for_each(|item| progress.receive(item.clone(), &mut new));
+        new
+    }
+
+    #[test]
+    fn a_stream_resumes_by_position_even_if_the_clock_went_back() {
+        let (mut progress, node) = (progress(), "n1".parse::<NodeName>().unwrap());
+        let start = |positions| Item::LogStart { node: node.clone(), positions };
+        receive(&mut progress, &[start(LogPositions::new()), line(50, Some(10))]);
+        let positions = progress.request(true).options.resume.unwrap().positions.remove(&node).unwrap();
+        assert_eq!(positions.values().map(|position| position.offset).collect::<Vec<_>>(), [10]);
+        let items = [start(positions), line(50, Some(20)), line(3, Some(30))];
+        assert_eq!(receive(&mut progress, &items), items);
+    }
+
+    #[test]
+    fn lines_of_an_older_node_come_once_and_a_possible_gap_is_named() {
+        let lines = |times: &[u64]| times.iter().map(|at| line(*at, None)).collect::<Vec<_>>();
+        let mut progress = progress();
+        receive(&mut progress, &lines(&[4, 5, 5]));
+        progress.request(true);
+        assert_eq!(receive(&mut progress, &lines(&[4, 5, 5, 5, 1])), lines(&[5, 1]));
+        progress.request(true);
+        assert!(matches!(receive(&mut progress, &lines(&[9]))[..], [Item::Note(_), Item::Log(_)]));
+    }
+}

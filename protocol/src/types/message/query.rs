@@ -1,0 +1,154 @@
+//! Questions about the state.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::deploy::MoveGoal;
+use crate::types::ids::{NodeName, Path, TreeName};
+use crate::types::mail::Letters;
+use crate::types::spec::TreeSpec;
+use crate::types::token::TokenHash;
+#[cfg(doc)]
+use crate::types::{message::Found, rejection::Rejection};
+
+/// How fresh an answer must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Freshness {
+    /// Contains every write that was answered before it was asked. Falls back to the local state, labelled with its age, when
+    /// no leader is found within 2 s.
+    Linearizable,
+    /// Whatever the asked node knows.
+    Stale,
+}
+
+/// What can be read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// The rows of all trees, or of what lies at and below a path: [`Found::Tree`].
+    Tree(Option<Path>),
+    /// Why a member is as it is and what happens next: [`Found::Explanation`].
+    Explain(Path),
+    /// How a member's runs ended: [`Found::History`].
+    History(Path),
+    /// The nodes: [`Found::Nodes`].
+    Nodes,
+    /// The voters and the leader: [`Found::Cluster`].
+    Cluster,
+    /// What applying a spec would do: [`Found::Differences`].
+    Diff(TreeSpec),
+    /// Whether a member is settled, for `wait`: [`Found::Settled`].
+    Settled(Path),
+    /// Who takes part in Raft, learners included: [`Found::Members`].
+    Members,
+    /// The mailboxes at and below a path, or all: [`Found::Mailboxes`].
+    Mailboxes(Option<Path>),
+    /// Dead letters in order of number: [`Found::DeadLetters`].
+    DeadLetters {
+        /// The mailbox.
+        of: Path,
+        /// Which.
+        letters: Letters,
+        /// Only those with a higher number than this.
+        after: u64,
+        /// At most so many; at most 1,000 are given, and fewer where they are large: whoever wants all asks until none comes.
+        limit: u32,
+        /// Whether with headers, payloads and what workers wrote to standard error.
+        whole: bool,
+    },
+    /// One dead letter with its payload: [`Found::DeadLetters`], with one.
+    DeadLetter {
+        /// The mailbox.
+        of: Path,
+        /// Its id.
+        id: String,
+    },
+    /// What became of a message that was sent with `asks`: [`Found::Asked`].
+    Asked {
+        /// The mailbox.
+        of: Path,
+        /// Its number.
+        number: u64,
+        /// Who asked, by the name in its certificate.
+        by: NodeName,
+    },
+    /// The first row of each tree: [`Found::Tree`]. Nodes of the first release answer with [`Rejection::BadRequest`].
+    Roots,
+    /// Messages that wait or are in flight, in order of number: [`Found::Messages`].
+    Messages {
+        /// The mailbox.
+        of: Path,
+        /// Only those with a higher number than this.
+        after: u64,
+        /// The most to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page is the end.
+        limit: u32,
+        /// Whether to include headers, whole payloads and attempts.
+        whole: bool,
+    },
+    /// One whole message that waits or is in flight: [`Found::Messages`].
+    Message {
+        /// The mailbox.
+        of: Path,
+        /// Its id.
+        id: String,
+    },
+    /// All tokens, or the one with this hash: [`Found::Tokens`]. Older clients cannot read the role `operator`, so the
+    /// list of all tokens shows it as `admin`. Prefer [`Self::AllTokens`].
+    Tokens(Option<TokenHash>),
+    /// The kept specs of a tree: [`Found::Specs`].
+    Specs(TreeName),
+    /// The same as [`Self::Tree`], with the memory and CPU that each child uses.
+    Usage(Option<Path>),
+    /// Scheduled messages in the order in which they are due: [`Found::Messages`].
+    Scheduled {
+        /// The mailbox.
+        of: Path,
+        /// The due time and the number of the last message of the previous page.
+        after: (u64, u64),
+        /// The most to return, as for [`Self::Messages`].
+        limit: u32,
+        /// Whether to include headers and whole payloads.
+        whole: bool,
+    },
+    /// Where the processes at and below a path run and listen: [`Found::Instances`].
+    Where(Option<Path>),
+    /// The id of the cluster: [`Found::ClusterId`]. Only nodes that know version 7 of the rules can read this query.
+    ClusterId,
+    /// The troubles that the asked voter knows of: [`Found::Troubles`]. It needs no leader.
+    Troubles,
+    /// The jobs at and below a path, or all: [`Found::Jobs`].
+    Jobs(Option<Path>),
+    /// The keys that have state or messages, in order: [`Found::Keys`].
+    Keys {
+        /// The mailbox.
+        of: Path,
+        /// Only the keys after this one. It is empty for the first page.
+        after: String,
+        /// The most to return, as for [`Self::Messages`].
+        limit: u32,
+        /// Whether to include whole states.
+        whole: bool,
+    },
+    /// One key with its whole state: [`Found::Keys`]. The list is empty if the key has neither state nor messages.
+    Key {
+        /// The mailbox.
+        of: Path,
+        /// The key.
+        key: String,
+    },
+    /// A kept spec of a tree: [`Found::Spec`].
+    Spec {
+        /// The tree.
+        tree: TreeName,
+        /// The number of the spec; `None` for the current one.
+        number: Option<u64>,
+        /// Whether to include the values of `env`, of headers and of URLs. Only an admin may ask for them.
+        with_secrets: bool,
+    },
+    /// How far the work at and below a path is: [`Found::Deployment`].
+    Deployment(Path),
+    /// The moves that would reach a goal: [`Found::Moves`].
+    Moves(MoveGoal),
+    /// All tokens with their exact roles: [`Found::Tokens`].
+    AllTokens,
+    /// The revoked certificates: [`Found::Revocations`].
+    Revocations,
+}

@@ -1,0 +1,112 @@
+//! Large files, whole folders, archives and container images. See `docs/files.md` and `docs/containers.md`.
+//!
+//! Each is one stream of bytes that is cut into pieces. The pieces are stored and fetched like the small files of a spec.
+
+use std::io::{self, Read};
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::files::Checksum;
+
+/// The most bytes in the files of one entry of `files`, or in an image.
+pub const MAX_PACKAGE_BYTES: u64 = 1 << 30;
+/// The most files in one entry of `files`. It may have as many folders.
+pub const MAX_PACKAGE_FILES: usize = 100_000;
+/// The most pieces of one child. Its node gets their checksums with each run. A piece has 1 to 2 MiB.
+pub const MAX_CHILD_PIECES: usize = 2_560;
+/// The most entries in `mounts`.
+pub const MAX_MOUNTS: usize = 64;
+/// The place of the child's own folder in a container.
+pub const OWN_FOLDER_IN_CONTAINER: &str = "/pando";
+
+/// Files that arrive as a whole. A node unpacks them once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Package {
+    /// The folder below the child's own folder that gets the files. It is empty for that folder itself.
+    pub to: String,
+    /// What the stream holds.
+    pub kind: PackageKind,
+    /// The pieces of the stream, in order.
+    pub pieces: Box<[Checksum]>,
+    /// The URL from which nodes download the only piece. If this is `None`, the voters store the pieces.
+    pub url: Option<String>,
+}
+
+impl Package {
+    /// A package whose pieces the voters store.
+    pub fn new(to: String, kind: PackageKind, pieces: Box<[Checksum]>) -> Self {
+        Self { to, kind, pieces, url: None }
+    }
+}
+
+/// What the stream of a package holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum PackageKind {
+    /// A tar archive without times and owners, which the client has made of local files.
+    Files,
+    /// A tar or zip archive of the user.
+    Archive,
+    /// An OCI archive, or the output of `docker save`.
+    Image,
+}
+
+/// The formats of archives that nodes unpack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArchiveFormat {
+    /// Plain tar.
+    Tar,
+    /// Tar, compressed with gzip.
+    Gzip,
+    /// Tar, compressed with zstd.
+    Zstd,
+    /// Zip.
+    Zip,
+}
+
+impl ArchiveFormat {
+    /// Tells the format from the first bytes of a stream.
+    ///
+    /// # Errors
+    /// The stream cannot be read, or has none of these formats.
+    pub fn of(stream: impl Read) -> io::Result<Self> {
+        let mut start = Vec::new();
+        stream.take(512).read_to_end(&mut start)?;
+        match start.as_slice() {
+            [0x1f, 0x8b, 8, ..] => Ok(Self::Gzip),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Ok(Self::Zstd),
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Ok(Self::Zip),
+            _ if start.get(257..262) == Some(b"ustar") || start == [0; 512] => Ok(Self::Tar),
+            _ => Err(io::Error::other("it is not a tar, tar.gz, tar.zst or zip archive: pack it as one of these")),
+        }
+    }
+}
+
+/// The container in which a child runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Image {
+    /// The archive of the image.
+    pub archive: Package,
+    /// The files and folders of the node that the container sees.
+    pub mounts: Vec<Mount>,
+}
+
+impl Image {
+    /// An image without mounts.
+    pub fn new(archive: Package) -> Self {
+        Self { archive, mounts: Vec::new() }
+    }
+}
+
+/// A file or folder of the node that a container sees.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Mount {
+    /// Its absolute path on the node.
+    pub from: String,
+    /// Its absolute path in the container.
+    pub to: String,
+    /// Whether the container may only read it.
+    pub read_only: bool,
+}

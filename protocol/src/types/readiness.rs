@@ -1,0 +1,106 @@
+//! Decides when a wait for a tree is over. The command line and the HTTP API share it.
+
+use std::time::Duration;
+
+use crate::types::deploy::Deployment;
+use crate::types::ids::Path;
+use crate::types::message::Settled;
+
+/// A tree must stay whole for this long. A child without a probe that crashes at once is ready for an instant, again and again.
+const HOLD: Duration = Duration::from_millis(500);
+
+/// Judges repeated looks at one path.
+#[derive(Debug)]
+pub struct ReadinessWatch {
+    path: Path,
+    hold: Duration,
+    whole_since: Option<Duration>,
+}
+
+/// What a look has shown.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadinessVerdict {
+    /// Every child that should run is ready.
+    Ready,
+    /// This is still missing.
+    NotYet(String),
+    /// Waiting will not help, for this reason.
+    Hopeless(String),
+}
+
+impl ReadinessWatch {
+    /// Begins a wait that lasts at most `limit`.
+    pub fn new(path: Path, limit: Duration) -> Self {
+        Self { path, hold: HOLD.min(limit / 2), whole_since: None }
+    }
+
+    /// The words that follow "waiting for".
+    pub fn goal(&self) -> String {
+        format!("{} to be whole", self.path)
+    }
+
+    /// Judges a look that was taken so long after the wait began.
+    pub fn judge(&mut self, at: Duration, settled: &Settled) -> ReadinessVerdict {
+        let (path, tree) = (&self.path, self.path.tree());
+        if let Some(causes) = &settled.failed {
+            return ReadinessVerdict::Hopeless(format!(
+                "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
+                 corrected spec clears it"
+            ));
+        }
+        if let Some(why) = &settled.stuck {
+            return ReadinessVerdict::Hopeless(format!("{why}; `pando explain {path}` tells more"));
+        }
+        self.whole_since = settled.whole.then(|| self.whole_since.unwrap_or(at));
+        let rest = match self.whole_since {
+            Some(since) if at - since >= self.hold => return ReadinessVerdict::Ready,
+            Some(_) => ", but only for a moment so far".into(),
+            None if settled.missing.is_empty() => String::new(),
+            None => format!("; missing: {}", settled.missing.join("; ")),
+        };
+        ReadinessVerdict::NotYet(format!("{} of {} ready{rest}", settled.ready, settled.configured))
+    }
+}
+
+/// Judges repeated looks at a tree that has just got a spec. Being whole is not enough: it must be whole with that spec.
+#[derive(Debug)]
+pub struct DeployWatch {
+    readiness: ReadinessWatch,
+    fingerprint: Option<u64>,
+    crashes: Option<u64>,
+}
+
+impl DeployWatch {
+    /// Begins a wait of at most `limit` for the spec with this fingerprint. Without one, the first look shows which spec
+    /// is meant. The tree must stay whole for `healthy_for`, or for half of `limit` if that is less.
+    pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {
+        let readiness = ReadinessWatch { path: root, hold: HOLD.max(healthy_for).min(limit / 2), whole_since: None };
+        Self { readiness, fingerprint, crashes: None }
+    }
+
+    /// Judges a look that was taken so long after the wait began.
+    pub fn judge(&mut self, at: Duration, deployment: &Deployment) -> ReadinessVerdict {
+        let Deployment { settled, spec, fingerprint, failure, crashes, .. } = deployment;
+        let root = self.readiness.path.clone();
+        // An older cluster names no spec.
+        let is_replaced = *spec > 0 && *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
+        if is_replaced && settled.reverted.is_none() {
+            return ReadinessVerdict::Hopeless(format!(
+                "somebody has replaced this spec, and {root} has its spec {spec} now: `pando events` says who"
+            ));
+        }
+        if let Some(failure) = failure.as_ref().filter(|_| settled.reverted.is_none() && settled.failed.is_none()) {
+            return ReadinessVerdict::Hopeless(failure.clone());
+        }
+        // A crash and its restart can both lie between two looks.
+        if self.crashes.replace(*crashes).is_some_and(|earlier| earlier != *crashes) {
+            self.readiness.whole_since = None;
+        }
+        match (self.readiness.judge(at, settled), &settled.reverted) {
+            (ReadinessVerdict::Ready, Some(why)) => ReadinessVerdict::Hopeless(format!(
+                "the update was reverted, because {why}; {root} runs its previous spec again"
+            )),
+            (verdict, _) => verdict,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The sentences that the command line and the HTTP API share. Those of refusals are in [`crate::rejection`].
+
+use std::time::Duration;
+
+use crate::types::human;
+use crate::types::ids::{NodeName, Path};
+use crate::types::message::ViewAge;
+use crate::types::spec::SpecMistake;
+use crate::types::view::{MemberRole, MemberRow};
+
+/// Why there is no reply to a message that the mailbox does not know.
+pub const REPLY_FORGOTTEN: &str = "the mailbox no longer knows the message, or it was sent without asking for a reply, or \
+    another client asked for the reply; replies are kept for a minute";
+
+/// Describes a view that no leader has confirmed.
+pub fn unconfirmed(view: &ViewAge) -> String {
+    format!("no leader; view of {}, {} old", view.answered_by, human::millis(view.age_ms))
+}
+
+/// Describes something in a spec that is allowed, but may surprise.
+pub fn warning(SpecMistake { at, key, what }: &SpecMistake) -> String {
+    format!("{at}: {key} {what}")
+}
+
+/// Says that a wait has reached its limit.
+pub fn gave_up(goal: &str, limit: Duration, last_seen: &str) -> String {
+    format!("gave up waiting for {goal} after {}; last seen: {last_seen}", human::duration(limit))
+}
+
+/// Says that a message got no reply.
+pub fn no_reply(id: &str, mailbox: &Path, why: &str) -> String {
+    format!("no reply to message {id} of {mailbox}: {why}")
+}
+
+/// The reason for [`no_reply`] if the time is over.
+pub fn reply_is_late(limit: Duration, attempts: &str) -> String {
+    format!("none came within {}, and the message stays in the mailbox; {attempts}", human::duration(limit))
+}
+
+/// Describes the attempts at a message that have ended.
+pub fn attempts(count: u32, last: Option<&str>) -> String {
+    match last {
+        Some(last) => format!("{} ended; the last one: {last}", human::count(count.into(), "attempt")),
+        None => "no attempt has ended yet".into(),
+    }
+}
+
+/// Why a node must not restart now, as the rest of a sentence that begins with its name. A single voter can only be
+/// upgraded with a pause, so it is never refused.
+pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<String> {
+    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
+    (voters.len() > 1 && left <= voters.len() / 2).then(|| {
+        format!(
+            "was not restarted: only {left} of {} voters would be left, and all children stop without a majority; \
+             wait until the other voters are back (see `pando cluster members`), or accept the outage with --force",
+            voters.len()
+        )
+    })
+}
+
+/// The end of the event `child_exited` for a child of a template that has ended normally. Such a child may disappear with
+/// its history, so only the event tells how it ended.
+pub const NORMAL_END: &str = ", which is a normal end";
+
+/// The warning for a certificate that ends within 30 days of `now`. Both times count milliseconds since the Unix epoch.
+pub fn certificate_ends(whose: &str, end: u64, now: u64) -> Option<String> {
+    const WARNED_BEFORE_MS: u64 = 30 * 86_400_000;
+    let verb = if end > now { "expires" } else { "expired" };
+    (end < now + WARNED_BEFORE_MS).then(|| format!("{whose} {verb} at {}", crate::types::timestamp::to_second(end)))
+}

@@ -1,0 +1,72 @@
+//! The bounds of resource limits, users and variables from files.
+
+use super::Check;
+use crate::types::ids::Path;
+use crate::types::spec::{ProcessSpec, ResourceLimits, RunAs};
+
+impl Check {
+    pub(super) fn confinement(&mut self, at: &Path, spec: &ProcessSpec) {
+        self.resource_limits(at, spec.resource_limits());
+        let RunAs { user, group } = spec.run_as.as_deref().cloned().unwrap_or_default();
+        for (key, name) in [("user", user), ("group", group)] {
+            match name {
+                Some(name) if name.contains(':') => {
+                    self.refuse(at, key, "a name cannot contain a colon: use the two keys user and group");
+                }
+                Some(name) if !is_account_name(&name) => {
+                    self.refuse(
+                        at,
+                        key,
+                        format!("expected the name or the number of a {key}, such as \"www-data\" or 33"),
+                    );
+                }
+                _ => {}
+            }
+        }
+        if spec.umask.is_some_and(|umask| umask > 0o777) {
+            self.refuse(at, "umask", "the umask is out of range: expected \"000\" to \"777\"");
+        }
+        for (name, _) in spec.env_files.iter().filter(|(_, file)| !file.starts_with('/')) {
+            let what = "the node reads this file, so write its whole path, such as \"/etc/shop/password\"";
+            self.refuse(at, &format!("env.{name}"), what);
+        }
+    }
+
+    /// The bounds are those of the kernel, or the least with which a program can start.
+    fn resource_limits(&mut self, at: &Path, limits: ResourceLimits) {
+        let ResourceLimits { memory, millicores, processes, open_files } = limits;
+        if memory.is_some_and(|bytes| !(4 << 20..=1 << 50).contains(&bytes)) {
+            self.refuse(
+                at,
+                "memory",
+                "the limit is out of range: expected \"4MiB\" to \"1024TiB\"; leave the key out for no limit",
+            );
+        }
+        if millicores.is_some_and(|millicores| !(10..=4_096_000).contains(&millicores)) {
+            self.refuse(
+                at,
+                "cpu",
+                "the limit is out of range: expected 0.01 to 4096 cores; leave the key out for no limit",
+            );
+        }
+        if let Some(processes) = processes {
+            self.count(at, "processes", processes, 1..=1 << 22);
+        }
+        if let Some(open_files) = open_files {
+            self.count(at, "open_files", open_files, 8..=1 << 30);
+        }
+    }
+}
+
+fn is_account_name(name: &str) -> bool {
+    match name.parse::<i128>() {
+        // To the kernel, the highest number means that the id stays as it is.
+        Ok(id) => (0..u32::MAX.into()).contains(&id),
+        Err(_) => {
+            (1..=256).contains(&name.len())
+                && name.trim() == name
+                && !name.starts_with('$')
+                && !name.contains(char::is_control)
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks which children may outlive the lease of their node.
+
+use super::{Check, Written};
+use crate::types::ids::Path;
+use crate::types::spec::{MIN_STOP_AFTER, OnDisconnect, ProcessSpec, Shutdown};
+
+impl Check {
+    /// Refusals are replicated state, so this mistake must stay the first one of a worker.
+    pub(super) fn worker_on_disconnect(&mut self, at: &Path, choice: OnDisconnect) {
+        if choice.outlives_lease() {
+            let what = format!(
+                "{choice} is not possible for a worker: what it holds is handed out again once its node is silent; use \"stop\""
+            );
+            self.refuse(at, "on_disconnect", what);
+        }
+    }
+
+    pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
+        let choice = spec.on_disconnect;
+        // A job refuses the other choices with a reason of its own.
+        if !choice.outlives_lease() || (spec.job.is_some() && choice != OnDisconnect::Keep) {
+            return;
+        }
+        if spec.abandon_after().is_some() && choice != OnDisconnect::Keep {
+            let what = format!(
+                "{choice} is not possible for a task: it is a job that runs once, so nothing replaces it; use \"stop\" or \"keep\""
+            );
+            self.refuse(at, "on_disconnect", what);
+        }
+        self.stands_alone(at, choice);
+        if let OnDisconnect::StopAfter(time) = choice {
+            self.time(at, "on_disconnect.stop_after", time);
+            if time < MIN_STOP_AFTER {
+                let (time, least) = (Written(time), Written(MIN_STOP_AFTER));
+                let what = format!("{time} is too short: at least {least}, so that one late renewal stops nothing");
+                self.refuse(at, "on_disconnect.stop_after", what);
+            }
+            if spec.shutdown == Shutdown::Infinity {
+                let what = "\"infinity\" is not possible with stop_after: the cluster must know when the child has ended \
+                            before it replaces it; set a time such as \"30s\"";
+                self.refuse(at, "shutdown", what);
+            }
+        }
+    }
+
+    /// A child that runs on a silent node cannot stop or move together with others.
+    fn stands_alone(&mut self, at: &Path, choice: OnDisconnect) {
+        let why = match (&self.grouped_by, &self.colocated_by) {
+            (Some(group), _) => format!("{group} restarts its children together"),
+            (None, Some(together)) => format!("{together} keeps everything below it on one node"),
+            (None, None) => return,
+        };
+        let harm = if choice.delays_replacement() {
+            "so that one unreachable child would hold up the others"
+        } else {
+            "but this child would keep running without the others"
+        };
+        let what = format!(
+            "{choice} is not possible here: {why}, {harm}; use \"stop\", or move the child below another supervisor"
+        );
+        self.refuse(at, "on_disconnect", what);
+    }
+}

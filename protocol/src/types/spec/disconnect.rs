@@ -1,0 +1,101 @@
+//! The key `on_disconnect`. See `docs/failover.md#choose-what-an-outage-costs`.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Shutdown;
+use super::check::Written;
+use crate::types::codec::table as added;
+
+/// The shortest `stop_after`. With less, a single late renewal would stop the child.
+pub const MIN_STOP_AFTER: Duration = Duration::from_secs(1);
+
+/// What becomes of a run whose node does not reach the cluster within its lease.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedChoice", into = "EncodedChoice")]
+pub enum OnDisconnect {
+    /// Its node kills it at the end of the lease, and it is started elsewhere.
+    #[default]
+    Stop,
+    /// It runs on, and nothing is started elsewhere: it is *unreachable* until its node is back, or is known to be gone.
+    Keep,
+    /// It keeps running, its node restarts it after a crash, and the cluster starts a replacement too.
+    Continue,
+    /// Its node stops it this long after the last renewal of the lease. The cluster replaces it only after that.
+    StopAfter(Duration),
+}
+
+impl OnDisconnect {
+    /// Whether the process keeps running when the lease of its node ends.
+    pub fn outlives_lease(self) -> bool {
+        self != Self::Stop
+    }
+
+    /// Whether the cluster must not replace the child merely because the lease has ended.
+    pub fn delays_replacement(self) -> bool {
+        matches!(self, Self::Keep | Self::StopAfter(_))
+    }
+}
+
+impl Shutdown {
+    /// The time between the stop signal and SIGKILL. It is `None` if there is no limit.
+    pub fn limit(self) -> Option<Duration> {
+        match self {
+            Self::BrutalKill => Some(Duration::ZERO),
+            Self::Grace(grace) => Some(grace),
+            Self::Infinity => None,
+        }
+    }
+}
+
+/// Shows the value as a spec file has it.
+impl fmt::Display for OnDisconnect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stop => f.write_str("\"stop\""),
+            Self::Keep => f.write_str("\"keep\""),
+            Self::Continue => f.write_str("\"continue\""),
+            Self::StopAfter(time) => write!(f, "{{ stop_after = \"{}\" }}", Written(*time)),
+        }
+    }
+}
+
+/// Each newer variant holds an added field, so that it never reaches a program that cannot read it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "OnDisconnect")]
+enum EncodedChoice {
+    Stop,
+    Keep,
+    Continue {
+        #[serde(default, with = "added::ContinueKey")]
+        is_chosen: bool,
+    },
+    StopAfter {
+        #[serde(default, with = "added::StopAfterKey")]
+        time: Option<Duration>,
+    },
+}
+
+impl From<OnDisconnect> for EncodedChoice {
+    fn from(choice: OnDisconnect) -> Self {
+        match choice {
+            OnDisconnect::Stop => Self::Stop,
+            OnDisconnect::Keep => Self::Keep,
+            OnDisconnect::Continue => Self::Continue { is_chosen: true },
+            OnDisconnect::StopAfter(time) => Self::StopAfter { time: Some(time) },
+        }
+    }
+}
+
+impl From<EncodedChoice> for OnDisconnect {
+    fn from(choice: EncodedChoice) -> Self {
+        match choice {
+            EncodedChoice::Stop => Self::Stop,
+            EncodedChoice::Keep => Self::Keep,
+            EncodedChoice::Continue { is_chosen: _ } => Self::Continue,
+            EncodedChoice::StopAfter { time } => Self::StopAfter(time.unwrap_or_default()),
+        }
+    }
+}

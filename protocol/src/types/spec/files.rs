@@ -1,0 +1,194 @@
+//! Lists and checks the files of a spec.
+
+use std::collections::BTreeSet;
+
+use super::check::process::is_plain_path;
+use super::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use crate::types::files::{Checksum, ChildFile, MAX_CHILD_FILES};
+use crate::types::ids::Path;
+use crate::types::package::{MAX_CHILD_PIECES, MAX_MOUNTS, Mount, Package, PackageKind};
+
+/// The longest path of a file. No part of it is then too long for a file system.
+const MAX_PATH: usize = 255;
+/// The most bytes in all URLs of a child. A node gets them with each run.
+const MAX_URL_BYTES: usize = 16 << 10;
+
+impl TreeSpec {
+    /// The processes and pools that have files, in tree order.
+    pub fn children_with_files(&self) -> Vec<(Path, &ProcessSpec)> {
+        let mut found = Vec::new();
+        collect(&Path::root(&self.name), &self.root, &mut found);
+        found
+    }
+
+    /// The files that the voters must store for this spec.
+    pub fn sent_files(&self) -> BTreeSet<Checksum> {
+        self.children_with_files().into_iter().flat_map(|(_, process)| process.sent_files()).collect()
+    }
+}
+
+fn collect<'s>(at: &Path, supervisor: &'s SupervisorSpec, found: &mut Vec<(Path, &'s ProcessSpec)>) {
+    for child in &supervisor.children {
+        match &child.work {
+            Work::Supervisor(below) => collect(&at.child(&child.id), below, found),
+            Work::Process(process) | Work::Pool(Pool { process, .. }) if process.has_files() => {
+                found.push((at.child(&child.id), process));
+            }
+            Work::Process(_) | Work::Pool(_) => {}
+        }
+    }
+}
+
+impl ProcessSpec {
+    /// The files and pieces that the voters must store for this process.
+    pub fn sent_files(&self) -> impl Iterator<Item = Checksum> {
+        let pieces = self.all_packages().filter(|package| package.url.is_none()).flat_map(|package| &package.pieces);
+        self.files.iter().filter(|file| file.url.is_none()).map(|file| file.checksum).chain(pieces.copied())
+    }
+
+    /// Its packages, and the archive of its image.
+    pub fn all_packages(&self) -> impl Iterator<Item = &Package> {
+        self.packages.iter().chain(self.image.as_ref().map(|image| &image.archive))
+    }
+
+    /// Whether its node has to get anything before it can start.
+    pub fn has_files(&self) -> bool {
+        !self.files.is_empty() || self.all_packages().next().is_some()
+    }
+
+    /// Whether nodes need its whole spec to get its files ahead, through [`FileCall::Prepare`](crate::files::FileCall::Prepare).
+    pub fn must_be_prepared(&self) -> bool {
+        self.all_packages().next().is_some() || !self.download_headers.is_empty()
+    }
+
+    /// Whether the image says what to run.
+    pub fn runs_command_of_image(&self) -> bool {
+        self.image.is_some() && self.command.program.is_empty() && self.command.args.is_empty()
+    }
+
+    /// Whether `new` has the same files, except for the content of those that both specs reload.
+    pub fn only_reloads_files_for(&self, new: &Self) -> bool {
+        let is_kept = |(old, file): (&ChildFile, &ChildFile)| {
+            let is_reloaded = |spec: &Self| spec.reloaded_files.contains(&file.to);
+            old == file || (old.to == file.to && is_reloaded(self) && is_reloaded(new))
+        };
+        self.packages == new.packages
+            && self.files.len() == new.files.len()
+            && self.files.iter().zip(&new.files).all(is_kept)
+    }
+
+    /// The first mistake in the keys `image` and `mounts`, with its key.
+    pub(super) fn mistake_in_image(&self) -> Option<(&'static str, String)> {
+        let image = self.image.as_ref()?;
+        if image.archive.kind != PackageKind::Image || !image.archive.to.is_empty() {
+            return Some(("image", "this is not the archive of an image".into()));
+        }
+        if image.mounts.len() > MAX_MOUNTS {
+            return Some(("mounts", format!("a container may have at most {MAX_MOUNTS} mounts")));
+        }
+        let in_mounts = || image.mounts.iter().find_map(Mount::mistake).map(|what| ("mounts", what));
+        image.archive.mistake().map(|what| ("image", what)).or_else(in_mounts)
+    }
+
+    /// The first mistake in the key `files`.
+    pub(super) fn mistake_in_files(&self) -> Option<String> {
+        if self.files.len() > MAX_CHILD_FILES {
+            return Some(format!("a child may have at most {MAX_CHILD_FILES} files: pack them into an archive"));
+        }
+        let urls = self.files.iter().map(|file| &file.url).chain(self.all_packages().map(|package| &package.url));
+        let headers = || self.download_headers.values().flatten();
+        let header_bytes: usize = headers().map(|(name, value)| name.len() + value.len()).sum();
+        if urls.flatten().map(String::len).sum::<usize>() + header_bytes > MAX_URL_BYTES {
+            return Some(format!("the URLs of a child may have at most {MAX_URL_BYTES} bytes together"));
+        }
+        let is_header = |(name, value): &(&String, &String)| {
+            let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+            is_name && value.chars().all(|c| c == ' ' || c.is_ascii_graphic())
+        };
+        if let Some((name, _)) = headers().find(|header| !is_header(header)) {
+            return Some(format!(
+                "the header {name:?} is not possible: use letters, digits and - in its name, and ASCII in its value"
+            ));
+        }
+        let pieces: usize = self.all_packages().map(|package| package.pieces.len()).sum();
+        if pieces > MAX_CHILD_PIECES || self.packages.len() > MAX_CHILD_FILES {
+            return Some("a child may have about 2 GiB of files in at most 256 entries: leave some out".into());
+        }
+        if self.packages.iter().any(|package| package.kind == PackageKind::Image) {
+            return Some("an image belongs into the key image".into());
+        }
+        if !self.reloaded_files.is_empty() && self.reload_signal.is_none() {
+            return Some("reload = true needs a signal: add reload_signal = \"SIGHUP\" to the child".into());
+        }
+        if let Some(unknown) = self.reloaded_files.iter().find(|to| self.files.iter().all(|file| file.to != **to)) {
+            return Some(format!("{unknown:?} is to be reloaded, but the child has no such file"));
+        }
+        let has_own_files = !self.files.is_empty() || !self.packages.is_empty();
+        if has_own_files && self.image.is_none() && self.cwd.as_ref().is_some_and(|cwd| cwd.starts_with('/')) {
+            let why = "files go into the child's own folder, and the child would not find them from an absolute cwd";
+            return Some(format!("{why}: remove cwd, or make it relative"));
+        }
+        let in_entries = self.packages.iter().find_map(Package::mistake);
+        in_entries.or_else(|| self.files.iter().find_map(ChildFile::mistake)).or_else(|| collision(&self.files))
+    }
+}
+
+fn collision(files: &[ChildFile]) -> Option<String> {
+    let mut paths = BTreeSet::new();
+    if let Some(twice) = files.iter().find(|file| !paths.insert(file.to.as_str())) {
+        return Some(format!("two files would be named {:?}: rename one with {{ from = ..., to = ... }}", twice.to));
+    }
+    let mut folders = paths.iter().flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
+    let both = folders.find(|folder| paths.contains(folder))?;
+    Some(format!("{both:?} would be both a file and a folder: rename one with {{ from = ..., to = ... }}"))
+}
+
+impl ChildFile {
+    /// What is wrong with this file, whatever other files the child has.
+    pub(crate) fn mistake(&self) -> Option<String> {
+        let Self { to, checksum: _, mode, url } = self;
+        if to.len() > MAX_PATH {
+            Some(format!("a path of {} bytes is too long for a file: at most {MAX_PATH} are allowed", to.len()))
+        } else if to.contains(char::is_control) || to.split('/').any(|part| matches!(part, "" | "." | "..")) {
+            Some(format!("{to:?} is not a path below the child's own folder: write one such as to = \"bin/app\""))
+        } else if *mode > 0o777 || mode & 0o400 == 0 {
+            Some(format!("mode {mode:o} is not possible: expected \"400\" to \"777\", so that the owner can read it"))
+        } else if url.as_deref().is_some_and(|url| !is_http(url)) {
+            Some("expected a URL such as \"https://example.com/app\": http or https, a host, and no blanks".into())
+        } else {
+            None
+        }
+    }
+}
+
+impl Package {
+    /// What is wrong with this package, whatever other files the child has.
+    pub(crate) fn mistake(&self) -> Option<String> {
+        let checksum = match &*self.pieces {
+            [] => return Some("the list of pieces is empty: copy it from `pando spec`".into()),
+            [_, _, ..] if self.url.is_some() => return Some("a URL has one checksum, and no pieces".into()),
+            [first, ..] => *first,
+        };
+        let to = if self.to.is_empty() { "top".into() } else { self.to.clone() };
+        ChildFile { to, checksum, mode: 0o400, url: self.url.clone() }.mistake()
+    }
+}
+
+impl Mount {
+    fn mistake(&self) -> Option<String> {
+        let is_whole =
+            |path: &str| is_plain_path(path) && path.starts_with('/') && path.split('/').all(|part| part != "..");
+        if !is_whole(&self.from) || !is_whole(&self.to) {
+            Some("a mount needs whole paths on both sides, such as \"/srv/data:/data\"".into())
+        } else {
+            self.to.split('/').all(str::is_empty).then(|| "a mount cannot replace / of the container".into())
+        }
+    }
+}
+
+fn is_http(url: &str) -> bool {
+    let Some((scheme, rest)) = url.split_once("://") else { return false };
+    matches!(scheme.to_ascii_lowercase().as_str(), "http" | "https")
+        && rest.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
+        && !rest.contains(|c: char| c.is_whitespace() || c.is_control())
+}

@@ -1,0 +1,106 @@
+//! Resource limits and users, and the nodes that can enforce them. See `docs/resources.md` and `docs/users.md`.
+
+use serde::{Deserialize, Serialize};
+
+use super::ProcessSpec;
+use crate::types::codec::table as added;
+
+/// The limits of one run. `None` means no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct ResourceLimits {
+    /// Bytes of memory for all its processes together.
+    pub memory: Option<u64>,
+    /// Thousandths of a core for all its processes together.
+    pub millicores: Option<u32>,
+    /// Processes and threads.
+    pub processes: Option<u32>,
+    /// Open files of each process.
+    pub open_files: Option<u32>,
+}
+
+impl ResourceLimits {
+    /// Whether only a cgroup can enforce one of them.
+    pub fn need_cgroup(&self) -> bool {
+        self.memory.is_some() || self.millicores.is_some() || self.processes.is_some()
+    }
+}
+
+/// The user and the group of a process, each as a name or a number.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunAs {
+    /// `None`: the user of the node.
+    pub user: Option<String>,
+    /// `None`: the primary group of the user.
+    pub group: Option<String>,
+}
+
+/// What a node can enforce, or what a child needs its node to enforce.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct NodeAbilities {
+    /// The key `memory`.
+    pub memory: bool,
+    /// The key `cpu`.
+    pub cpu: bool,
+    /// The key `processes`.
+    pub processes: bool,
+    /// The highest value of the key `open_files`.
+    pub open_files: u32,
+    /// The keys `user` and `group`.
+    pub user: bool,
+    /// The key `image`.
+    #[serde(default, with = "added::RunsImages")]
+    pub images: bool,
+}
+
+impl NodeAbilities {
+    /// The abilities that either of the two has.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self {
+            memory: self.memory || other.memory,
+            cpu: self.cpu || other.cpu,
+            processes: self.processes || other.processes,
+            open_files: self.open_files.max(other.open_files),
+            user: self.user || other.user,
+            images: self.images || other.images,
+        }
+    }
+
+    /// The keys among them that need a cgroup.
+    pub fn cgroup_keys(self) -> Vec<&'static str> {
+        let keys = [(self.memory, "memory"), (self.cpu, "cpu"), (self.processes, "processes")];
+        keys.into_iter().filter_map(|(has, key)| has.then_some(key)).collect()
+    }
+}
+
+/// What a node found out about itself when it started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct Enforcement {
+    /// What it can enforce.
+    pub abilities: NodeAbilities,
+    /// Why it cannot enforce all limits that need a cgroup, and what to do.
+    pub cgroup_problem: Option<String>,
+}
+
+impl ProcessSpec {
+    /// Its resource limits.
+    pub fn resource_limits(&self) -> ResourceLimits {
+        self.limits.as_deref().copied().unwrap_or_default()
+    }
+
+    /// What its node must be able to enforce.
+    pub fn needed_abilities(&self) -> NodeAbilities {
+        let ResourceLimits { memory, millicores, processes, open_files } = self.resource_limits();
+        NodeAbilities {
+            memory: memory.is_some(),
+            cpu: millicores.is_some(),
+            processes: processes.is_some(),
+            open_files: open_files.unwrap_or(0),
+            user: self.run_as.is_some(),
+            images: self.image.is_some(),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The keys `update`, `after` and `when_spent`. Each covers the member that has it and everything below that member.
+//!
+//! Only voters need these keys. They are no part of a process spec, so older agents can run the children that have them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::check::Written;
+use super::{MAX_TIME, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
+use crate::types::codec::table as added;
+use crate::types::ids::Path;
+
+/// The most paths that one `after` may name. Every start of the child looks at all of them.
+pub const MAX_DEPENDENCIES: usize = 16;
+/// The most that `update.extra` can be. Each turn of a pool looks at all its spare workers.
+pub const MAX_EXTRA: u32 = 100;
+
+/// The policies of a tree, by the path of the member that has the key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreePolicies {
+    /// The cron schedules of each mailbox.
+    #[serde(default, with = "added::ScheduleKey")]
+    pub schedules: BTreeMap<Path, Vec<ScheduleSpec>>,
+    /// How changed processes are replaced. The nearest key counts.
+    #[serde(default, with = "added::UpdateKey")]
+    pub update: BTreeMap<Path, UpdatePolicy>,
+    /// What must be ready before a process starts. The keys of all levels count.
+    #[serde(default, with = "added::AfterKey")]
+    pub after: BTreeMap<Path, BTreeSet<Path>>,
+    /// What follows if a child has spent the restart budget. The nearest key counts.
+    #[serde(default, with = "added::WhenSpentKey")]
+    pub when_spent: BTreeMap<Path, WhenSpent>,
+}
+
+/// The pace of a rolling update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdatePolicy {
+    /// How many processes are replaced at the same time; at least 1.
+    pub at_once: u32,
+    /// How long a new process must stay ready before the next one is replaced.
+    pub healthy_for: Duration,
+    /// The time for one process, from the end of its old version to the end of `healthy_for`.
+    pub within: Duration,
+    /// What follows if a new process fails.
+    pub otherwise: Otherwise,
+    /// How many spare workers a pool starts before it stops one for planned work.
+    #[serde(default, with = "added::ExtraWorkers")]
+    pub extra: u32,
+}
+
+impl Default for UpdatePolicy {
+    fn default() -> Self {
+        let (healthy_for, within) = (Duration::from_secs(10), Duration::from_secs(300));
+        Self { at_once: 1, healthy_for, within, otherwise: Otherwise::Halt, extra: 0 }
+    }
+}
+
+/// What follows if a rolling update fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Otherwise {
+    /// The remaining processes keep the old version.
+    Halt,
+    /// The tree returns to its previous spec.
+    Revert,
+}
+
+/// What follows if a child has spent the restart budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WhenSpent {
+    /// Its supervisor stops all children and fails. This is the default.
+    Escalate,
+    /// Only this child stays down.
+    Hold,
+}
+
+impl TreeSpec {
+    /// The mistakes in the policies of a tree whose size and depth are within the limits.
+    pub(super) fn policy_mistakes(&self) -> Vec<SpecMistake> {
+        let TreePolicies { update, after, when_spent, .. } = &self.policies;
+        let mut mistakes = self.schedule_mistakes();
+        if self.policies == TreePolicies::default() {
+            return mistakes;
+        }
+        let root = Path::root(&self.name);
+        let children: BTreeMap<Path, &Work> =
+            self.children().into_iter().map(|(at, child)| (at, &child.work)).collect();
+        let is_unknown = |path: &&Path| **path != root && !children.contains_key(path);
+        let is_group = |path: &Path| match children.get(path) {
+            Some(Work::Supervisor(spec)) => spec.strategy.is_group(),
+            _ => *path == root && self.root.strategy.is_group(),
+        };
+        let mut refuse =
+            |at: &Path, key: &str, what| mistakes.push(SpecMistake { at: at.clone(), key: key.into(), what });
+        for at in update.keys().chain(after.keys()).chain(when_spent.keys()).filter(is_unknown) {
+            refuse(at, "", format!("has a policy, but is not in the tree {root}"));
+        }
+        for (at, (key, what)) in update.iter().filter_map(|(at, policy)| Some((at, policy.mistake()?))) {
+            refuse(at, key, what);
+        }
+        for (at, work) in children.iter().filter(|_| update.values().any(|policy| policy.extra > 0)) {
+            if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
+                refuse(at, "update.extra", what);
+            }
+        }
+        for (at, needs) in after {
+            if needs.len() > MAX_DEPENDENCIES {
+                let what = format!(
+                    "{} dependencies: at most {MAX_DEPENDENCIES} are allowed; name their supervisor",
+                    needs.len()
+                );
+                refuse(at, "after", what);
+            } else if let Some(missing) = needs.iter().filter(|need| need.is_within(&root)).find(is_unknown) {
+                refuse(at, "after", format!("{missing} is not a child in this spec{}", suggestion(missing, &children)));
+            }
+        }
+        for (at, _) in when_spent.iter().filter(|(_, policy)| **policy == WhenSpent::Hold) {
+            let above = at.parent().unwrap_or_else(|| root.clone());
+            if is_group(&above) && !matches!(children.get(at), Some(Work::Pool(_) | Work::Supervisor(_))) {
+                let what = format!(
+                    "\"hold\" is not possible here, because the children of {above} restart together: only a whole group \
+                     below a one_for_one supervisor can be held"
+                );
+                refuse(at, "when_spent", what);
+            }
+        }
+        if mistakes.is_empty() {
+            mistakes.extend(find_cycle(self, |_| None));
+        }
+        mistakes
+    }
+}
+
+impl TreePolicies {
+    /// The key `update` of the member at `path`, or of the nearest supervisor above it that has one.
+    pub fn update_of(&self, path: &Path) -> Option<&UpdatePolicy> {
+        let mut upwards = std::iter::successors(Some(path.clone()), Path::parent);
+        (!self.update.is_empty()).then(|| upwards.find_map(|at| self.update.get(&at)))?
+    }
+
+    /// How many spare workers the pool at `path` may have.
+    pub fn spares_of(&self, path: &Path) -> u32 {
+        self.update_of(path).map_or(0, |policy| policy.extra)
+    }
+}
+
+/// `is_own` says whether the member itself has the key.
+fn mistake_about_spares(work: &Work, extra: u32, is_own: bool) -> Option<String> {
+    match work {
+        Work::Pool(pool) if pool.process.parameters().is_none() => {
+            let highest = u64::from(pool.process.all_ports().filter_map(|port| port.number).max()?);
+            (highest + u64::from(pool.count) + u64::from(extra) > 1 << 16)
+                .then(|| "the spare workers would need ports above 65535: choose a lower port".into())
+        }
+        _ if extra == 0 || !is_own => None,
+        Work::Process(_) => {
+            Some("only a pool has spare workers, because a single child never runs twice: add count = 1".into())
+        }
+        Work::Pool(_) => Some("only a pool with a number in count has spare workers: remove extra".into()),
+        Work::Supervisor(_) => None,
+    }
+}
+
+impl UpdatePolicy {
+    fn mistake(&self) -> Option<(&'static str, String)> {
+        let (healthy_for, within) = (Written(self.healthy_for), Written(self.within));
+        if self.at_once == 0 {
+            Some(("update.at_once", "zero: an update replaces at least 1 process at a time".into()))
+        } else if self.extra > MAX_EXTRA {
+            Some(("update.extra", format!("a pool may have at most {MAX_EXTRA} spare workers")))
+        } else if self.within > MAX_TIME {
+            Some(("update.within", format!("{within} is longer than a year (8760h)")))
+        } else if self.within <= self.healthy_for {
+            let what = format!(
+                "no process can be healthy for {healthy_for} within {within}: raise within or lower healthy_for"
+            );
+            Some(("update.within", what))
+        } else {
+            None
+        }
+    }
+}
+
+/// What the author may have meant by a path that does not exist.
+fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
+    /// Each mistake is compared with so many paths at most, so that a large spec is refused quickly.
+    const COMPARED: usize = 200;
+    if let Some(pool) = missing.parent().filter(|above| matches!(children.get(above), Some(Work::Pool(_)))) {
+        return format!(": name the pool {pool}, which is ready if one of its workers is");
+    }
+    let mut known = children.keys().take(COMPARED);
+    let name = missing.name();
+    #[cfg(feature = "spec-files")]
+    let nearest = crate::spec_file::nearest_word(name, known.clone().map(Path::name));
+    #[cfg(feature = "spec-files")]
+    let name = nearest.as_deref().unwrap_or(name);
+    let meant = known.find(|path| path.name() == name);
+    meant
+        .map_or_else(|| ": write the id of a sibling, or a whole path".into(), |path| format!(": did you mean {path}?"))
+}

@@ -1,0 +1,95 @@
+//! The key `mailbox.schedule`. Only voters need it, so it is kept with the policies of the tree.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_TIME, SpecMistake, TreeSpec, Work};
+use crate::types::ids::Path;
+
+/// The most schedules in one tree. Applying a spec visits all of them in one step.
+pub const MAX_SCHEDULES: usize = 1_000;
+/// The most bytes in the payload of a schedule. Every kept spec holds a copy.
+const MAX_PAYLOAD: usize = 16 << 10;
+/// The most bytes in an expression or the name of a zone. Both go into the log each time the schedule fires.
+const MAX_TEXT: usize = 256;
+
+/// A message that is sent at the times of a cron expression.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleSpec {
+    /// The expression.
+    pub cron: Arc<str>,
+    /// The name of its time zone. Default UTC.
+    pub zone: Arc<str>,
+    /// The payload of each message. Default empty.
+    pub payload: Arc<str>,
+    /// What happens to missed times.
+    pub missed: Missed,
+    /// A time counts as missed if it is later than this. Default one minute.
+    pub missed_after: Duration,
+}
+
+/// What happens to the times that a schedule has missed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub enum Missed {
+    /// One message is sent for all of them. This is the default.
+    Once,
+    /// No message is sent.
+    Skip,
+}
+
+impl Default for ScheduleSpec {
+    fn default() -> Self {
+        let missed_after = Duration::from_secs(60);
+        Self { cron: "".into(), zone: "UTC".into(), payload: "".into(), missed: Missed::Once, missed_after }
+    }
+}
+
+impl ScheduleSpec {
+    /// The key that exceeds a limit, and why. The rules call this, so it reads neither the expression nor the zone.
+    pub(crate) fn mistake(&self) -> Option<(&'static str, String)> {
+        let texts =
+            [("cron", &self.cron, MAX_TEXT), ("zone", &self.zone, MAX_TEXT), ("payload", &self.payload, MAX_PAYLOAD)];
+        if let Some((key, text, most)) = texts.into_iter().find(|(_, text, most)| text.len() > *most) {
+            return Some((
+                key,
+                format!("the {key} of a schedule has {} bytes: at most {most} are allowed", text.len()),
+            ));
+        }
+        let is_in_range = (Duration::from_secs(1)..=MAX_TIME).contains(&self.missed_after);
+        (!is_in_range).then(|| ("missed_after", "missed_after is out of range: expected 1s to 8760h".into()))
+    }
+}
+
+impl TreeSpec {
+    pub(super) fn schedule_mistakes(&self) -> Vec<SpecMistake> {
+        if self.policies.schedules.is_empty() {
+            return Vec::new();
+        }
+        let has_mailbox = |work: &Work| match work {
+            Work::Process(process) => process.mailbox.is_some(),
+            Work::Pool(pool) => pool.process.mailbox.is_some(),
+            Work::Supervisor(_) => false,
+        };
+        let mailboxes: BTreeSet<Path> =
+            self.children().into_iter().filter(|(_, child)| has_mailbox(&child.work)).map(|(path, _)| path).collect();
+        let (mut mistakes, mut count) = (Vec::new(), 0);
+        for (at, schedules) in &self.policies.schedules {
+            let mut refuse = |what| mistakes.push(SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what });
+            count += schedules.len();
+            if count > MAX_SCHEDULES {
+                refuse(format!("a tree may have at most {MAX_SCHEDULES} schedules: split it into several trees"));
+                break;
+            }
+            if !mailboxes.contains(at) {
+                refuse("only the mailbox of a worker or pool in this spec can have a schedule".into());
+            }
+            schedules.iter().filter_map(ScheduleSpec::mistake).for_each(|(_, what)| refuse(what));
+        }
+        mistakes
+    }
+}

@@ -1,0 +1,217 @@
+//! Warnings about specs that are valid but probably do not do what their author expects.
+
+mod daemons;
+
+use std::ops::RangeInclusive;
+
+use super::check::Written;
+use super::{
+    Attempts, Command, IpNetwork, LivenessCheck, MailboxSpec, Pool, ProcessSpec, Ready, SpecMistake, SupervisorSpec,
+    TreeSpec, Work,
+};
+use crate::types::cron_fields::long_step;
+use crate::types::ids::Path;
+use crate::types::input::misleading_path;
+
+/// By default, Linux takes the ports of outgoing connections from this range.
+const LENT_PORTS: RangeInclusive<u16> = 32_768..=60_999;
+/// A limit of so many cores is probably meant as megahertz or as thousandths of a core.
+const UNLIKELY_CORES: u32 = 100;
+
+impl TreeSpec {
+    /// The warnings to show when this spec is applied.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        let mut warnings = below(&Path::root(&self.name), &self.root);
+        warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
+            let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));
+            steps.map(|what| SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what })
+        }));
+        if !self.policies.schedules.is_empty() {
+            let scheduled = self.children().into_iter().filter(|(at, _)| self.policies.schedules.contains_key(at));
+            warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
+        }
+        if !self.policies.update.is_empty() {
+            let children = self.children().into_iter();
+            warnings.extend(children.filter_map(|(at, child)| self.short_trial(at, &child.work)));
+        }
+        warnings
+    }
+
+    /// An update would fail although the process gets ready in the time that its own key allows.
+    fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+        let (policy, ready) = (self.policies.update_of(&at)?, spec.ready.within()?);
+        let what = format!(
+            "allows {}, but an update gives a new process only {} to be ready and then healthy for {}: raise update.within",
+            Written(ready),
+            Written(policy.within),
+            Written(policy.healthy_for)
+        );
+        let is_short = spec.job.is_none() && ready.saturating_add(policy.healthy_for) > policy.within;
+        is_short.then(|| SpecMistake { at, key: "ready.within".into(), what })
+    }
+}
+
+#[cfg(feature = "spec-files")]
+impl crate::spec_file::SpecBundle {
+    /// The warnings of the spec, and those about the shell scripts among its files.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        let mut warnings = self.spec.warnings();
+        for (at, process) in self.spec.children_with_files() {
+            warnings.extend(process.files.iter().find_map(|file| {
+                let what = daemons::script_warning(&file.to, self.contents.get(&file.checksum)?)?;
+                Some(SpecMistake { at: at.clone(), key: "files".into(), what })
+            }));
+        }
+        warnings
+    }
+}
+
+/// The default suits short messages, whereas scheduled work often takes long.
+fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
+    let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+    let timeout = spec.mailbox.as_ref()?.handling_timeout;
+    let what = format!(
+        "comes with the default handling_timeout of {}, so a handler that takes longer is killed: set another \
+         handling_timeout, or run the command as a child with the key cron",
+        Written(timeout)
+    );
+    (timeout == MailboxSpec::default().handling_timeout).then(|| SpecMistake {
+        at,
+        key: "mailbox.schedule".into(),
+        what,
+    })
+}
+
+fn below(at: &Path, spec: &SupervisorSpec) -> Vec<SpecMistake> {
+    let each = spec.children.iter().flat_map(|child| match &child.work {
+        Work::Supervisor(spec) => below(&at.child(&child.id), spec),
+        Work::Process(spec) => process(&at.child(&child.id), spec, 1),
+        Work::Pool(pool) => process(&at.child(&child.id), &pool.process, pool.count),
+    });
+    each.collect()
+}
+
+/// `count` is the number of workers. Each adds its index to the fixed ports.
+fn process(at: &Path, spec: &ProcessSpec, count: u32) -> Vec<SpecMistake> {
+    let mut warnings = Vec::new();
+    let mut warn = |key: &str, what: Option<String>| {
+        warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
+    };
+    warn("command", command(&spec.command));
+    warn("command", daemons::warning(&spec.command));
+    warn("port", spec.port.and_then(|first| lent_port(first, count)));
+    warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?, count)));
+    warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port, 1)));
+    warn("service.address", open_service(spec));
+    warn("cron", spec.cron().and_then(|schedule| long_step(&schedule.cron)));
+    warn("cpu", spec.resource_limits().millicores.and_then(cores));
+    if let Ready::Exec { command: probe, .. } = &spec.ready {
+        warn("ready.exec", command(probe));
+    }
+    if let Some(LivenessCheck::Exec(probe)) = spec.alive.as_ref().map(|alive| &alive.check) {
+        warn("alive.exec", command(probe));
+    }
+    warn("cwd", spec.cwd.as_deref().and_then(path));
+    for (name, value) in &spec.env {
+        warn(&format!("env.{}", name.escape_debug()), variable(name, value));
+    }
+    warn("mailbox.prefetch", spec.mailbox.as_ref().and_then(|mailbox| prefetch(&spec.command, mailbox)));
+    warn("mailbox.max_attempts", spec.mailbox.as_ref().and_then(attempts));
+    warnings
+}
+
+fn command(Command { program, args }: &Command) -> Option<String> {
+    let words: Vec<&str> = program.split_whitespace().collect();
+    // A path such as "/opt/My App/run" has blanks too.
+    let last_part_has_blank = program.rsplit('/').next().is_some_and(|name| name.contains(' '));
+    if words.len() > 1 && (last_part_has_blank || !words[0].contains('/') || words[1].starts_with(['-', '/'])) {
+        return Some(format!(
+            "{program:?} is taken as the name of one program, because no shell is involved: write {words:?}"
+        ));
+    }
+    let is_shell =
+        |name: &str| ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "ssh"].contains(&name);
+    let runs_shell = args.iter().chain([program]).any(|word| word.rsplit('/').next().is_some_and(is_shell));
+    let needs_shell = |word: &&String| {
+        ["~/", "$HOME", "${"].iter().any(|start| word.starts_with(start))
+            || ["$PORT", "${PORT}", "$(PORT)", "$PANDO_", "${PANDO_"].iter().any(|name| word.contains(name))
+            || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str())
+    };
+    let literal = args.iter().find(needs_shell).filter(|_| !runs_shell);
+    path(program).or(literal.map(|word| {
+        format!(
+            "passes {word:?} on as it is, because no shell is involved: use [\"sh\", \"-c\", \"...\"] if you need one"
+        )
+    }))
+}
+
+fn lent_port(first: u16, count: u32) -> Option<String> {
+    let port = first.max(*LENT_PORTS.start());
+    (LENT_PORTS.contains(&port) && u32::from(port - first) < count).then(|| {
+        let whose = if port > first { format!(" of worker {}", port - first) } else { String::new() };
+        format!(
+            "Linux lends port {port}{whose} to outgoing connections, so it may be in use when it is needed: choose a \
+             port below {}",
+            (u32::from(*LENT_PORTS.start()) + 1).saturating_sub(count)
+        )
+    })
+}
+
+fn open_service(spec: &ProcessSpec) -> Option<String> {
+    let address = spec.service.as_ref()?.address;
+    let allows_all = spec.allowed_clients.is_empty() || spec.allowed_clients.iter().any(IpNetwork::is_everything);
+    let is_open = !address.to_canonical().is_loopback() && allows_all;
+    (is_open && spec.proxy_protocol.is_none()).then(|| {
+        format!(
+            "other machines can connect to {address}, but the child sees every client as loopback. Servers such as \
+             PostgreSQL and Redis trust loopback and ask for no password: name the networks of your clients with \
+             allow = [\"10.0.0.0/8\"], or pass their addresses on with proxy_protocol"
+        )
+    })
+}
+
+fn cores(millicores: u32) -> Option<String> {
+    let cores = millicores / 1_000;
+    (cores >= UNLIKELY_CORES).then(|| {
+        format!("this means {cores} whole cores, so it probably limits nothing: for half a core, write 0.5 or \"500m\"")
+    })
+}
+
+fn path(path: &str) -> Option<String> {
+    misleading_path(path).map(|why| format!("{path:?}: {why}"))
+}
+
+/// The warning never contains the value, which may be a secret.
+fn variable(name: &str, value: &str) -> Option<String> {
+    #[cfg(feature = "spec-files")]
+    if crate::spec_file::is_member_key(name) {
+        return Some(format!("is an environment variable here: to set the key {name}, move it above [children.env]"));
+    }
+    let refers_to = |name: &&str| value.contains(&format!("${name}"));
+    let needs_shell = value.starts_with("~/") || ["{", "HOME", "PATH", "PANDO_", name].iter().any(refers_to);
+    needs_shell.then(|| "is set exactly as written: ~ and $NAME are not expanded".into())
+}
+
+/// `pando work` cannot handle more messages at once than its mailbox lets it hold.
+fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Option<String> {
+    let is_pando_work = program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|verb| verb == "work");
+    let mut flags = args.iter().take_while(|word| is_pando_work && *word != "--").flat_map(|word| word.splitn(2, '='));
+    flags.find(|word| *word == "--concurrency")?;
+    let (concurrency, prefetch): (u32, u32) = (flags.next()?.parse().ok()?, mailbox.prefetch);
+    (concurrency > prefetch).then(|| {
+        format!(
+            "is {prefetch}, so only {prefetch} messages run at once in spite of --concurrency: set it to {concurrency}"
+        )
+    })
+}
+
+fn attempts(mailbox: &MailboxSpec) -> Option<String> {
+    (mailbox.max_attempts == Attempts::Unlimited).then(|| {
+        let (first, longest) = (Written(mailbox.retry_after(1)), Written(mailbox.retry_after(u32::MAX)));
+        format!(
+            "\"unlimited\": a message that always kills its worker is retried until it is purged, and kills a worker \
+             each time; the delay between attempts grows from {first} to {longest}"
+        )
+    })
+}

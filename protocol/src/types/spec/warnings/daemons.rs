@@ -1,0 +1,43 @@
+//! Recognizes commands that hand their work to a daemon. Pando can stop only the descendants of a child.
+
+use crate::types::spec::Command;
+
+const CONTAINER_TOOLS: [&str; 6] = ["docker", "docker-compose", "podman", "podman-compose", "nerdctl", "ctr"];
+const STARTING_WORDS: [&str; 4] = ["run", "start", "up", "exec"];
+
+/// The warning for such a command. It also looks into the text after `sh -c`, and behind wrappers such as `sudo`.
+pub(super) fn warning(command: &Command) -> Option<String> {
+    of_shell_text(&command.to_string())
+}
+
+/// The same for a file, if its name or its first line says that it is a shell script. Comments do not count.
+#[cfg(feature = "spec-files")]
+pub(super) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
+    let text = str::from_utf8(content).ok()?;
+    let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
+    if !name.ends_with(".sh") && !interpreter.split_whitespace().any(|word| word.ends_with("sh")) {
+        return None;
+    }
+    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let code: Vec<&str> = code.map(|line| line.split_once(" #").map_or(line, |(code, _)| code)).collect();
+    of_shell_text(&code.join("\n")).map(|warning| format!("has the script {name:?}, in which {warning}"))
+}
+
+fn of_shell_text(text: &str) -> Option<String> {
+    let line = text.replace("\\\n", " ");
+    let found = line.split([';', '&', '|', '\n']).find_map(|statement| {
+        let mut words = statement.split(|c: char| c.is_whitespace() || "\"'`()".contains(c));
+        let tool = words
+            .by_ref()
+            .filter_map(|word| word.rsplit('/').next())
+            .find(|name| CONTAINER_TOOLS.contains(name) || ["systemd-run", "systemctl"].contains(name))?;
+        match tool {
+            "systemd-run" => words.all(|word| word != "--scope").then(|| tool.to_owned()),
+            _ => words.find(|word| STARTING_WORDS.contains(word)).map(|verb| format!("{tool} {verb}")),
+        }
+    })?;
+    Some(format!(
+        "`{found}` leaves the program to another process, so Pando cannot be sure to stop it. After a restart or the loss \
+         of a node, two copies can run at once: run the program directly, or use the key image as docs/containers.md shows"
+    ))
+}

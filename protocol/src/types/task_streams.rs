@@ -1,0 +1,78 @@
+//! The standard input and output of a task, byte for byte. See `docs/on-demand.md#run-a-single-task`.
+//!
+//! The task needs [`ProcessSpec::is_attached`](crate::spec::ProcessSpec::is_attached). Every request names a position in
+//! its stream, so a client may repeat it through any node, and nothing is lost or passed on twice.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::types::ids::{Incarnation, NodeName, Path};
+
+/// The most bytes of input that a client should send at once. An answer has about as much output.
+pub const CHUNK_BYTES: usize = 256 << 10;
+
+/// A request about the streams of one run of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskCall {
+    /// The process of the task.
+    pub path: Path,
+    /// The node of the run.
+    pub node: NodeName,
+    /// The run.
+    pub incarnation: Incarnation,
+    /// What to do.
+    pub step: StreamStep,
+}
+
+impl TaskCall {
+    /// A request about this run.
+    pub fn new(path: Path, node: NodeName, incarnation: Incarnation, step: StreamStep) -> Self {
+        Self { path, node, incarnation, step }
+    }
+}
+
+/// What a client does with the streams. A node answers within about a second, even if nothing has happened.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StreamStep {
+    /// Asks for the pieces of output from this number on. The first has the number 0. The node forgets the earlier ones.
+    Read(u64),
+    /// Offers bytes of input that begin at this position.
+    Write(u64, Bytes),
+    /// Ends the input.
+    Close,
+}
+
+/// The answer to a [`TaskCall`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TaskReply {
+    /// The next pieces of output. The list is empty if the task has written nothing new.
+    Output(Vec<OutputPiece>),
+    /// The output has ended, and the client has all of it.
+    OutputEnded,
+    /// The task has taken so many bytes of input in all.
+    InputTaken(u64),
+    /// The task takes no further input.
+    InputClosed,
+    /// The node has no such stream: the run has not started yet, or the rest of its output is lost.
+    Missing,
+}
+
+/// Bytes that a task has written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OutputPiece {
+    /// Whether they come from standard error.
+    pub is_stderr: bool,
+    /// The bytes.
+    pub bytes: Bytes,
+}
+
+impl OutputPiece {
+    /// A piece of standard error or of standard output.
+    pub fn new(is_stderr: bool, bytes: Bytes) -> Self {
+        Self { is_stderr, bytes }
+    }
+}

@@ -1,0 +1,143 @@
+//! Tokens, with which people and programs authenticate over HTTP, and revoked certificates. The cluster stores only the
+//! hashes of tokens.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::ids::{NodeName, Path, TokenName};
+use crate::types::role::Role;
+
+/// The most tokens in a cluster. Looking one up by its name visits all of them.
+pub const MAX_TOKENS: usize = 1_000;
+/// The longest life of a token, in days.
+pub const MAX_TOKEN_DAYS: u32 = 3_650;
+/// The life of a token in days, unless its creator chooses another one.
+pub const DEFAULT_TOKEN_DAYS: u32 = 30;
+/// The most names whose certificates can be revoked in a cluster.
+pub const MAX_REVOCATIONS: usize = 1_000;
+
+/// A change of who has access.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TokenChange {
+    /// Adds a token. It replaces an expired token of the same name.
+    Create {
+        /// The name that events show.
+        name: TokenName,
+        /// What its holder may do.
+        role: TokenRole,
+        /// The path to which it is limited.
+        path: Option<Path>,
+        /// For how many days it is valid.
+        days: u32,
+        /// The hash of its secret.
+        hash: TokenHash,
+    },
+    /// Removes a token.
+    Revoke(TokenName),
+    /// Refuses the certificates of a person or program that have been made until now.
+    RevokeCertificates {
+        /// The name in the certificates.
+        name: NodeName,
+        /// The time on the client, in milliseconds since the Unix epoch. The leader's time counts if it is later.
+        now: u64,
+    },
+}
+
+/// The revoked certificates of one name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Revocation {
+    /// The name in the certificates.
+    pub name: NodeName,
+    /// Those that were made until this time are refused. It counts milliseconds since the Unix epoch.
+    pub until: u64,
+}
+
+impl Revocation {
+    /// The revocation of the certificates of `name` that were made until `until`.
+    pub fn new(name: NodeName, until: u64) -> Self {
+        Self { name, until }
+    }
+}
+
+/// A token without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct TokenRow {
+    /// The name that events show.
+    pub name: TokenName,
+    /// What its holder may do.
+    pub role: TokenRole,
+    /// If this is set, the token is valid only at and below this path.
+    pub path: Option<Path>,
+    /// When it was created, in milliseconds since the Unix epoch.
+    pub created: u64,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires: u64,
+}
+
+/// The roles that a token can have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TokenRole {
+    /// May do everything.
+    Admin,
+    /// May only read.
+    Viewer,
+    /// May only send messages and ask for replies.
+    Producer,
+    /// May read, restart, scale, drain and redrive.
+    Operator,
+}
+
+impl From<TokenRole> for Role {
+    fn from(role: TokenRole) -> Self {
+        match role {
+            TokenRole::Admin => Self::Admin,
+            TokenRole::Viewer => Self::Viewer,
+            TokenRole::Producer => Self::Producer,
+            TokenRole::Operator => Self::Operator,
+        }
+    }
+}
+
+/// The SHA-256 hash of a secret. A secret has 256 random bits, so it needs neither a salt nor a slow hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TokenHash(pub [u8; 32]);
+
+#[cfg(feature = "client")]
+impl TokenHash {
+    /// The hash of this secret.
+    pub fn of(secret: &str) -> Self {
+        let digest = ring::digest::digest(&ring::digest::SHA256, secret.as_bytes());
+        Self(digest.as_ref().try_into().expect("a SHA-256 hash has 32 bytes"))
+    }
+}
+
+/// Draws the secret of a new token. Its prefix lets scanners find a leaked one.
+///
+/// # Errors
+/// The system gives no random numbers.
+#[cfg(feature = "client")]
+pub fn new_secret() -> std::io::Result<String> {
+    let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
+    let bytes = random.map_err(|_| std::io::Error::other("the system gives no random numbers"))?.expose();
+    Ok(format!("pando_{}", bytes.map(|byte| format!("{byte:02x}")).concat()))
+}
+
+/// Why a request about a token, or with a token, was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum TokenRefusal {
+    /// No token has this name.
+    #[error("there is no token {0}: `pando token ls` shows what there is")]
+    Missing(TokenName),
+    /// A valid token has this name.
+    #[error("token {0} exists already: choose another name, or run `pando token revoke {0}` first")]
+    Exists(TokenName),
+    /// The caller's token is not accepted.
+    #[error("the token is unknown, expired or revoked: `pando token create` makes a new one")]
+    Invalid,
+    /// The caller's token does not allow the request, for this reason.
+    #[error("{0}: `pando token create` makes another token")]
+    Insufficient(String),
+}

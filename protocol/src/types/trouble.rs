@@ -1,0 +1,28 @@
+//! Faults of a node's surroundings that the nodes notice themselves, such as a slow disk.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::ids::NodeName;
+
+/// Something that slows the cluster down or puts it at risk.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Trouble {
+    /// `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`, `certificate_expires`,
+    /// `token_expires`, `target_overfull` or `keys_held`. Later versions may add kinds.
+    pub kind: String,
+    /// The node that has the trouble.
+    pub node: NodeName,
+    /// What was noticed, as a sentence without a full stop.
+    pub message: String,
+    /// What to do about it.
+    pub advice: String,
+}
+
+impl Trouble {
+    /// A trouble of this kind on `node`.
+    pub fn new(kind: &str, node: NodeName, message: String, advice: &str) -> Self {
+        Self { kind: kind.into(), node, message, advice: advice.into() }
+    }
+}

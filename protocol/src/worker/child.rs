@@ -1,0 +1,41 @@
+//! How a child sends and asks through its own node, without an address or a token. See
+//! `docs/mailboxes.md#send-from-a-child`.
+//!
+//! ```text
+//!   child ── hello, send, ask ──► node        one JSON object per line, over the socket in $PANDO_NODE_SOCKET
+//!         ◄── sent, reply, error ──
+//! ```
+//!
+//! [`NodeClient`] is the child's side of a connection. [`Request`] and [`Response`] are the lines.
+
+mod client;
+mod error;
+mod request;
+mod response;
+
+pub use self::client::{NodeClient, json};
+pub use self::error::{ErrorKind, SendError};
+pub use self::request::{AskOptions, Request, hello_line, parse_hello};
+pub use self::response::{Accepted, Response};
+
+/// The variable with the name of the socket. A value that begins with `@` is an abstract name.
+pub const SOCKET_VARIABLE: &str = "PANDO_NODE_SOCKET";
+/// The variable with the secret by which the node recognizes a run.
+pub const SECRET_VARIABLE: &str = "PANDO_NODE_SECRET";
+/// The most bytes in a line, with its end. The largest payload fits even if JSON escapes every byte of it.
+pub const MAX_LINE: usize = 8 << 20;
+
+/// Appends a line with its end.
+fn write_line(line: &impl serde::Serialize, to: &mut Vec<u8>) {
+    serde_json::to_writer(&mut *to, line).expect("a line has only texts and numbers");
+    to.push(b'\n');
+}
+
+/// The text field and the base64 field for these bytes. Text that would grow a lot in JSON becomes base64 too.
+fn encode_bytes(bytes: &crate::types::mail::Payload) -> (Option<String>, Option<String>) {
+    let grows = |text: &str| text.bytes().filter(u8::is_ascii_control).count() > 64 + text.len() / 8;
+    match std::str::from_utf8(bytes.bytes()) {
+        Ok(text) if !grows(text) => (Some(text.to_owned()), None),
+        _ => (None, Some(bytes.to_base64())),
+    }
+}

@@ -1,0 +1,255 @@
+//! The child's side of a connection to its node.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::net::UnixStream;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    Accepted, AskOptions, ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SOCKET_VARIABLE, SendError,
+    hello_line,
+};
+use crate::types::ids::Path;
+use crate::types::mail::{NewMessage, Payload};
+use crate::types::schedule::SendTime;
+
+/// Sends and asks through the node on which this process runs.
+///
+/// Clones share the connection. Any number of requests may overlap, and they leave in the order in which they begin.
+/// The node puts overlapping sends into few log entries.
+/// It repeats them if the leader changes, and each message is still accepted once.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), pando_protocol::child::SendError> {
+/// use std::time::Duration;
+///
+/// use pando_protocol::child::{NodeClient, json};
+///
+/// let node = NodeClient::connect().await?;
+/// node.send("/bank/accounts", json(&5)?.with_key("alice")).await?;
+/// let balance: i64 = node.ask_json("/bank/accounts", json(&0)?.with_key("alice"), Duration::from_secs(5)).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct NodeClient {
+    /// Each line here has a caller that waits for it. A bound would save no memory, and could change their order.
+    lines: mpsc::UnboundedSender<WaitingLine>,
+    shared: Arc<ConnectionState>,
+}
+
+#[derive(Debug)]
+struct WaitingLine {
+    reference: u64,
+    bytes: Vec<u8>,
+    response: oneshot::Sender<Response>,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionState {
+    next_reference: AtomicU64,
+    open: Mutex<BTreeMap<u64, oneshot::Sender<Response>>>,
+    /// Why the connection has ended.
+    end: OnceLock<SendError>,
+}
+
+/// A message whose payload is this value in JSON.
+///
+/// # Errors
+/// The value cannot be written as JSON.
+pub fn json(value: &(impl Serialize + ?Sized)) -> Result<NewMessage, SendError> {
+    let bytes = serde_json::to_vec(value);
+    bytes.map(NewMessage::of).map_err(|error| ErrorKind::Refused.because(format!("the value is not JSON: {error}")))
+}
+
+impl NodeClient {
+    /// Connects to the node that has started this process.
+    ///
+    /// # Errors
+    /// This process is not the child of a node, or the node cannot be reached.
+    pub async fn connect() -> Result<Self, SendError> {
+        let read = |name: &str| {
+            std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| {
+                ErrorKind::Unavailable.because(format!(
+                    "{name} is not set: run this program as a child of a Pando node, and upgrade the node if it is one"
+                ))
+            })
+        };
+        let (socket, secret) = (read(SOCKET_VARIABLE)?, read(SECRET_VARIABLE)?);
+        Self::connect_to(&socket, &secret).await
+    }
+
+    /// Connects with the values of [`SOCKET_VARIABLE`] and [`SECRET_VARIABLE`]. If the secret is wrong, the requests fail.
+    ///
+    /// # Errors
+    /// The node cannot be reached.
+    pub async fn connect_to(socket: &str, secret: &str) -> Result<Self, SendError> {
+        let address = socket.strip_prefix('@').map_or_else(|| socket.to_owned(), |name| format!("\0{name}"));
+        let unreachable = |error: std::io::Error| {
+            ErrorKind::Unavailable
+                .because(format!("cannot reach the node at {socket:?} from {SOCKET_VARIABLE}: {error}"))
+        };
+        let mut stream = UnixStream::connect(address).await.map_err(unreachable)?;
+        stream.write_all(&hello_line(secret)).await.map_err(unreachable)?;
+        let ((lines, waiting), shared) = (mpsc::unbounded_channel(), Arc::<ConnectionState>::default());
+        // The task ends with the last clone.
+        tokio::spawn(shared.clone().run(stream, waiting));
+        Ok(Self { lines, shared })
+    }
+
+    /// Sends a message to the mailbox at a path such as `/bank/accounts`. Returns its id once it is durable.
+    ///
+    /// # Errors
+    /// See [`ErrorKind`].
+    pub async fn send(&self, to: &str, message: NewMessage) -> Result<String, SendError> {
+        self.send_all(to, vec![message], None).await?.ids.pop().ok_or_else(mismatch)
+    }
+
+    /// Sends messages now or later. All of them are accepted, or none.
+    ///
+    /// # Errors
+    /// See [`ErrorKind`].
+    pub async fn send_all(
+        &self,
+        to: &str,
+        messages: Vec<NewMessage>,
+        when: Option<SendTime>,
+    ) -> Result<Accepted, SendError> {
+        match self.call(Request::Send { to: path(to)?, messages, when }).await? {
+            Response::Sent(accepted) => Ok(accepted),
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// Sends a message and waits for its reply. `wait` is a `Duration`, or [`AskOptions`]. The result is `None` if the
+    /// message is done without a reply.
+    ///
+    /// # Errors
+    /// See [`ErrorKind`].
+    pub async fn ask(
+        &self,
+        to: &str,
+        message: NewMessage,
+        wait: impl Into<AskOptions>,
+    ) -> Result<Option<Payload>, SendError> {
+        match self.call(Request::Ask { to: path(to)?, message, options: wait.into() }).await? {
+            Response::Reply { reply, .. } => Ok(reply),
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// Works like [`Self::ask`], and reads the reply as JSON. A missing or empty reply counts as `null`.
+    ///
+    /// # Errors
+    /// See [`ErrorKind`]. If the reply does not fit the type, the kind is [`ErrorKind::Dead`].
+    pub async fn ask_json<R: DeserializeOwned>(
+        &self,
+        to: &str,
+        message: NewMessage,
+        wait: impl Into<AskOptions>,
+    ) -> Result<R, SendError> {
+        let reply = self.ask(to, message, wait).await?.filter(|reply| !reply.is_empty());
+        serde_json::from_slice(reply.unwrap_or_else(|| "null".into()).bytes()).map_err(|error| {
+            ErrorKind::Dead.because(format!("the message to {to} is done, but its reply has another form: {error}"))
+        })
+    }
+
+    async fn call(&self, request: Request) -> Result<Response, SendError> {
+        let reference = self.shared.next_reference.fetch_add(1, Ordering::Relaxed);
+        let bytes = request.into_line(reference)?;
+        if bytes.len() > MAX_LINE {
+            let text = format!("the request has {} bytes, and at most {MAX_LINE} are allowed: split it", bytes.len());
+            return Err(ErrorKind::Refused.because(text));
+        }
+        let (response, answered) = oneshot::channel();
+        // If the connection has ended, the line is dropped, and the receiver says so.
+        _ = self.lines.send(WaitingLine { reference, bytes, response });
+        match answered.await {
+            Ok(Response::Error(error)) => Err(error),
+            Ok(response) => Ok(response),
+            Err(_) => Err(self.shared.end.get().cloned().unwrap_or_else(|| lost("its runtime has ended"))),
+        }
+    }
+}
+
+impl ConnectionState {
+    async fn run(self: Arc<Self>, mut stream: UnixStream, mut waiting: mpsc::UnboundedReceiver<WaitingLine>) {
+        let (reader, writer) = stream.split();
+        let writing = async {
+            // If the node has closed the connection, its last line says why.
+            if self.write(writer, &mut waiting).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            error = self.read(reader) => { _ = self.end.set(error); }
+            () = writing => {}
+        }
+        self.open().clear();
+    }
+
+    async fn write(
+        &self,
+        writer: impl AsyncWrite + Unpin,
+        waiting: &mut mpsc::UnboundedReceiver<WaitingLine>,
+    ) -> std::io::Result<()> {
+        let mut writer = BufWriter::with_capacity(64 << 10, writer);
+        while let Some(WaitingLine { reference, bytes, response }) = waiting.recv().await {
+            if !response.is_closed() {
+                self.open().insert(reference, response);
+                writer.write_all(&bytes).await?;
+            }
+            if waiting.is_empty() {
+                writer.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes each response on, and returns why the connection has ended.
+    async fn read(&self, reader: impl AsyncRead + Unpin) -> SendError {
+        let mut reader = BufReader::new(reader);
+        loop {
+            let mut line = Vec::new();
+            match (&mut reader).take(MAX_LINE as u64).read_until(b'\n', &mut line).await {
+                Ok(0) => return lost("the node has closed it"),
+                Ok(_) => {}
+                Err(error) => return lost(error),
+            }
+            match Response::parse(&line) {
+                Ok((Some(reference), response)) => {
+                    let sender = self.open().remove(&reference);
+                    // The sender may have given up.
+                    _ = sender.map(|sender| sender.send(response));
+                }
+                Ok((None, Response::Error(error))) => return error,
+                Ok((None, _)) => return mismatch(),
+                Err(why) => return lost(why),
+            }
+        }
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Response>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn path(text: &str) -> Result<Path, SendError> {
+    text.parse::<Path>().map_err(|why| ErrorKind::Refused.because(why.to_string()))
+}
+
+fn lost(why: impl Display) -> SendError {
+    ErrorKind::Unavailable
+        .because(format!("the connection to the node is lost ({why}): the message may or may not have been sent"))
+}
+
+fn mismatch() -> SendError {
+    ErrorKind::Unavailable.because("the node's answer does not match the request")
+}

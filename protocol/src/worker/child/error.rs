@@ -1,0 +1,61 @@
+//! Why a child's request has failed.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::rejection::Rejection;
+
+/// Why a message was not sent, or got no reply.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+#[non_exhaustive]
+pub struct SendError {
+    /// What a program can act on.
+    pub kind: ErrorKind,
+    /// A sentence for people.
+    pub text: String,
+}
+
+/// The kinds of [`SendError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The child may not use this mailbox, or its secret is wrong. Nothing was sent.
+    Forbidden,
+    /// The mailbox has no room. Nothing was sent.
+    Full,
+    /// No reply will come, for example because the message is a dead letter.
+    Dead,
+    /// No reply came in time. The message stays in the mailbox.
+    Timeout,
+    /// An attempt has failed, and the sender has asked to hear of that. The message is still retried.
+    AttemptFailed,
+    /// The node or the leader was not reached. The message may or may not have been sent.
+    Unavailable,
+    /// The request is wrong, and nothing was sent. A kind that this build does not know is read as this one.
+    #[serde(other)]
+    Refused,
+}
+
+impl ErrorKind {
+    /// An error of this kind.
+    pub fn because(self, text: impl Into<String>) -> SendError {
+        SendError { kind: self, text: text.into() }
+    }
+}
+
+impl From<Rejection> for SendError {
+    fn from(rejection: Rejection) -> Self {
+        let kind = match &rejection {
+            Rejection::WrongState { why, .. } if why.starts_with("may not send to") => ErrorKind::Forbidden,
+            Rejection::MailboxFull { .. } => ErrorKind::Full,
+            Rejection::NoLeader { .. }
+            | Rejection::Busy { .. }
+            | Rejection::Unknown
+            | Rejection::TooLateToTell
+            | Rejection::Internal(_) => ErrorKind::Unavailable,
+            _ => ErrorKind::Refused,
+        };
+        kind.because(rejection.to_string())
+    }
+}

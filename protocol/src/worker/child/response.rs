@@ -1,0 +1,144 @@
+//! The lines with which a node answers a child. A child ignores fields that it does not know.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ErrorKind, SendError, encode_bytes, write_line};
+use crate::types::mail::{Duplicates, Payload};
+
+/// The outcome of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// The messages are on the disks of a majority.
+    Sent(Accepted),
+    /// The message is done.
+    Reply {
+        /// Its id.
+        id: String,
+        /// The reply, if the worker gave one.
+        reply: Option<Payload>,
+    },
+    /// The request has failed.
+    Error(SendError),
+}
+
+/// What became of the messages of one request.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Accepted {
+    /// The id of each message, in order.
+    pub ids: Vec<String>,
+    /// How many were known by their ids already, and were not sent again.
+    pub duplicates: u64,
+    /// The states of those. All counts are zero if the node cannot tell them from the duplicates of other requests.
+    pub known_as: Duplicates,
+    /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
+    pub due: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+enum ResponseLine {
+    Sent {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        ids: Vec<String>,
+        duplicates: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        known_as: Option<KnownFields>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        due_ms: Option<u64>,
+    },
+    Reply {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        id: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reply: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reply_base64: Option<String>,
+    },
+    Error {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        kind: ErrorKind,
+        error: String,
+    },
+}
+
+/// [`Duplicates`] without the added fields of the codec.
+#[derive(Serialize, Deserialize)]
+struct KnownFields {
+    scheduled: u64,
+    waiting: u64,
+    in_flight: u64,
+    done: u64,
+    dead: u64,
+}
+
+impl Response {
+    /// Appends its line, with its end. An error without a `reference` is about the whole connection.
+    pub fn write(self, reference: Option<u64>, to: &mut Vec<u8>) {
+        let line = match self {
+            Self::Sent(Accepted { ids, duplicates, known_as, due }) => {
+                let Duplicates { waiting, in_flight, done, dead, scheduled } = known_as;
+                let fields = KnownFields { scheduled, waiting, in_flight, done, dead };
+                let known_as = (known_as != Duplicates::default()).then_some(fields);
+                ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms: due }
+            }
+            Self::Reply { id, reply } => {
+                let (reply, reply_base64) = reply.as_ref().map(encode_bytes).unwrap_or_default();
+                ResponseLine::Reply { reference, id, reply, reply_base64 }
+            }
+            Self::Error(SendError { kind, text }) => ResponseLine::Error { reference, kind, error: text },
+        };
+        write_line(&line, to);
+    }
+
+    /// Reads a line, and returns its `ref` and its response.
+    ///
+    /// # Errors
+    /// Why the line is no response.
+    pub fn parse(line: &[u8]) -> Result<(Option<u64>, Self), String> {
+        Ok(match serde_json::from_slice(line).map_err(|error| error.to_string())? {
+            ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms } => {
+                let known_as = known_as.map(|KnownFields { scheduled, waiting, in_flight, done, dead }| Duplicates {
+                    waiting,
+                    in_flight,
+                    done,
+                    dead,
+                    scheduled,
+                });
+                let known_as = known_as.unwrap_or_default();
+                (reference, Self::Sent(Accepted { ids, duplicates, known_as, due: due_ms }))
+            }
+            ResponseLine::Reply { reference, id, reply, reply_base64 } => {
+                let binary = reply_base64.as_deref().map(Payload::from_base64).transpose()?;
+                (reference, Self::Reply { id, reply: reply.map(|text| text.into_bytes().into()).or(binary) })
+            }
+            ResponseLine::Error { reference, kind, error } => (reference, Self::Error(kind.because(error))),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_looks_as_documented_and_is_read_again() {
+        let sent = Response::Sent(Accepted { ids: vec!["#17".into()], ..Accepted::default() });
+        let reply = |reply| Response::Reply { id: "a".into(), reply };
+        let error = Response::Error(ErrorKind::Full.because("why"));
+        for (reference, response, text) in [
+            (Some(1), sent, r##"{"op":"sent","ref":1,"ids":["#17"],"duplicates":0}"##),
+            (Some(2), reply(None), r#"{"op":"reply","ref":2,"id":"a"}"#),
+            (Some(2), reply(Some(vec![0xff_u8].into())), r#"{"op":"reply","ref":2,"id":"a","reply_base64":"/w=="}"#),
+            (None, error, r#"{"op":"error","ref":null,"kind":"full","error":"why"}"#),
+        ] {
+            let mut line = Vec::new();
+            response.clone().write(reference, &mut line);
+            assert_eq!(String::from_utf8_lossy(&line), format!("{text}\n"));
+            assert_eq!(Response::parse(&line), Ok((reference, response)));
+        }
+    }
+}
