@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::types::files::Checksum;
+use crate::types::checksum::Checksum;
 use crate::types::ids::TreeName;
 use crate::types::input::{is_wide_text, without_bom};
 use crate::types::spec::TreeSpec;
@@ -26,6 +26,7 @@ mod characters;
 pub(crate) mod cron;
 mod document;
 mod duration;
+mod foreign_keys;
 mod invisible;
 mod json;
 mod keys;
@@ -36,7 +37,6 @@ mod scan;
 #[cfg(feature = "json")]
 mod schema;
 mod sources;
-mod spelling;
 mod tables;
 #[cfg(feature = "json")]
 mod task;
@@ -44,15 +44,14 @@ mod toml;
 mod values;
 mod variables;
 mod walk;
+mod warnings;
 #[cfg(feature = "json")]
 mod writing;
 
-pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
 pub use packing::LocalPackage;
 #[cfg(feature = "json")]
 pub use schema::json_schemas;
-pub(crate) use spelling::nearest as nearest_word;
 #[cfg(feature = "json")]
 pub use task::{read_task, read_task_sources, task_path};
 #[cfg(feature = "json")]

@@ -3,6 +3,7 @@
 pub mod added;
 pub mod backup;
 pub mod cause;
+pub(crate) mod checksum;
 pub mod codec;
 pub(crate) mod cron_fields;
 pub mod deploy;
@@ -33,6 +34,8 @@ pub mod service;
 pub mod session;
 pub(crate) mod signal;
 pub mod spec;
+#[cfg(feature = "spec-files")]
+pub(crate) mod spelling;
 pub mod task_streams;
 pub mod timestamp;
 pub mod token;

@@ -31,8 +31,8 @@ pub use testing::{TestMessage, TestOutcome};
 pub use typed::{Incoming, Outgoing, serve};
 pub use words::{Delivery, FromWorker, Message, MessageDetails, ToWorker};
 
-use crate::types::keyed::{MAX_EFFECTS, MAX_STATE};
 use crate::types::mail::MAX_PAYLOAD;
+use crate::types::mail::effects::{MAX_EFFECTS, MAX_STATE};
 
 /// Most bytes of a line from a worker: the largest effects, in which JSON escapes every byte, and room for the other fields.
 pub const MAX_LINE: usize = MAX_EFFECTS * 6 + (64 << 10);

@@ -186,7 +186,7 @@ fn no_leader() -> Answer {
 async fn a_node_that_finds_no_leader_does_not_have_the_last_word() {
     let folder = TempDir::new().unwrap();
     let confirmed = Call::Read { query: Query::Nodes, freshness: Freshness::Linearizable };
-    let signal = Call::Kill { path: "/t/a".parse().unwrap(), signal: crate::types::spec::Signal::TERM };
+    let signal = Call::Kill { path: "/t/a".parse().unwrap(), signal: crate::types::signal::Signal::TERM };
     let cases = [
         (&confirmed, vec![found("n1", false, 9), no_leader(), found("n3", true, 0)], found("n3", true, 0)),
         (&confirmed, vec![no_leader(), found("n2", false, 9), found("n3", false, 5)], found("n3", false, 5)),

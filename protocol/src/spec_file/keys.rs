@@ -8,16 +8,17 @@ use std::time::Duration;
 use super::document::Element;
 use super::scan::Exclusion;
 use super::values::SpecReader;
-use crate::types::files::Checksum;
+use crate::types::checksum::Checksum;
 use crate::types::ids::Path;
-use crate::types::job::MAX_RETRIES;
-use crate::types::on_demand::MAX_SPAWNED;
 use crate::types::package::Mount;
+use crate::types::signal::Signal;
+use crate::types::spec::job::MAX_RETRIES;
+use crate::types::spec::on_demand::MAX_SPAWNED;
 use crate::types::spec::{
     AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
     MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
     NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, ResourceLimits, Restart, RunAs, ScheduleSpec,
-    ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
+    ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -336,7 +337,7 @@ impl MemberKind {
 }
 
 /// Whether the root or a child has a key of this name.
-pub(crate) fn is_member_key(name: &str) -> bool {
+pub(super) fn is_member_key(name: &str) -> bool {
     MEMBER.iter().any(|(_, key)| key.name == name)
 }
 

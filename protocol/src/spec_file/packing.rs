@@ -11,7 +11,8 @@ use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
 use super::scan::{Entry, EntryKind, unreadable};
-use crate::types::files::{Checksum, MAX_SENT_FILE};
+use crate::types::checksum::Checksum;
+use crate::types::files::MAX_SENT_FILE;
 
 /// A piece ends at the first suitable place after so many bytes.
 const SHORTEST_PIECE: usize = MAX_SENT_FILE / 2;

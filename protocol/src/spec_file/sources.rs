@@ -12,8 +12,10 @@ use super::SpecSources;
 use super::keys::FileKeys;
 use super::packing::LocalPackage;
 use super::scan::{Entry, EntryKind, scan, unreadable};
-use crate::types::files::{Checksum, ChildFile, MAX_CHILD_FILES, MAX_SENT_BYTES, MAX_SENT_FILE, MAX_TREE_FILES};
+use crate::types::checksum::Checksum;
+use crate::types::files::{MAX_SENT_BYTES, MAX_SENT_FILE};
 use crate::types::package::{ArchiveFormat, Package, PackageKind};
+use crate::types::spec::files::{ChildFile, MAX_CHILD_FILES, MAX_TREE_FILES};
 use crate::types::spec::{Pool, Work};
 
 /// The write permissions of group and others are dropped, because they depend on the umask of whoever applies the spec.

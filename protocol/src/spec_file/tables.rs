@@ -1,11 +1,12 @@
 //! Reads a table by its list of keys, and explains the keys that are not in the list.
 
 use super::document::{Element, KeyValue, shortened};
+use super::foreign_keys::{advice_for, our_word_for};
 use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
 use super::mistake::RawMistake;
-use super::spelling::{advice_for, nearest, our_word_for};
 use super::values::{SpecReader, TableEntries};
 use super::walk::jobs::is_job_key;
+use crate::types::spelling::nearest;
 
 impl SpecReader<'_> {
     /// Reads the keys of the current member.

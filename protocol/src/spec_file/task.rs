@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Format, Mistake, ReadOptions, SpecBundle, SpecSources, Surroundings, parse_sources};
 use crate::types::ids::{Path, TreeName};
-use crate::types::on_demand::OnDemand;
 use crate::types::spec::Work;
+use crate::types::spec::on_demand::OnDemand;
 
 const CHILD: &str = "task";
 /// With these keys, a task would not be a single run of a single process.

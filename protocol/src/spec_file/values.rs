@@ -6,12 +6,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::document::{Element, ElementValue, KeyValue, TextSpan, shortened};
+use super::duration;
 use super::mistake::RawMistake;
 use super::places::Places;
 use super::sources::FileSources;
-use super::{duration, spelling};
 use crate::types::ids::{Path, TreeName};
 use crate::types::spec::TreePolicies;
+use crate::types::spelling;
 
 /// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
 pub(super) struct SpecReader<'t> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::MAX_FILE;
 use super::document::{Element, ElementValue, KeyValue, TextSpan, shortened};
 use super::mistake::RawMistake;
-use super::spelling::nearest;
+use crate::types::spelling::nearest;
 
 const OPENING: &str = "${var.";
 

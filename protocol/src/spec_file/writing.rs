@@ -99,8 +99,9 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
 /// A file or package with a short checksum.
 fn summary(mut entry: Value) -> String {
     if let Some(table) = entry.as_object_mut() {
-        let of_pieces =
-            table.remove("pieces").map(|all| crate::types::files::Checksum::of(all.to_string().as_bytes()).to_string());
+        let of_pieces = table
+            .remove("pieces")
+            .map(|all| crate::types::checksum::Checksum::of(all.to_string().as_bytes()).to_string());
         let checksum = table.remove("sha256").and_then(|text| text.as_str().map(String::from)).or(of_pieces);
         table.extend(checksum.map(|text| ("content".into(), text[..12].into())));
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path};
-use crate::types::spec::Signal;
+use crate::types::signal::Signal;
 
 /// Most bytes of standard error that an ending keeps.
 pub const MAX_STDERR: usize = 4 << 10;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::types::codec::{self, FRAME_LIMIT};
 use crate::types::ids::{Incarnation, NodeName, Path, TreeName};
 use crate::types::mail::Leftover;
-use crate::types::message::Settled;
 use crate::types::spec::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use crate::types::view::settled::Settled;
 
 /// Stands for a value that only admins may see. No valid spec has it, because it contains a NUL character.
 pub const HIDDEN: &str = "\0";

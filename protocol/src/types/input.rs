@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::types::ids::{BadName, Path};
-use crate::types::spec::Signal;
+use crate::types::signal::Signal;
 
 /// Reads the `host:port` at which a node is reached. It does not resolve the host.
 ///

@@ -4,53 +4,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path};
+pub use crate::types::message::logs::{LogPosition, LogPositions, LogReadOptions, LogResume};
 use crate::types::message::{Call, Item, LogLine};
 
 /// Shown after a part of a line if the rest follows later.
 pub const CONTINUES_MARK: &str = " [line continues]";
 /// An older node knows no positions. After a break it is asked for so many lines, and known ones are left out.
 const OVERLAP: u32 = 1_000;
-
-/// A place in the log of one child on one node. It does not depend on the clock, and rotation does not change it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogPosition {
-    /// Identifies an unbroken series of files. A new series begins if somebody removes or empties the newest file.
-    pub series: u32,
-    /// Bytes since the start of the series.
-    pub offset: u64,
-}
-
-/// How far each log of one node has been read. A log that is not listed is read from its start.
-pub type LogPositions = BTreeMap<Path, LogPosition>;
-
-/// Options of [`Call::Logs`]. A client that sends them also gets [`Item::LogStart`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogReadOptions {
-    /// Leaves out stored lines from before this time, counted from the Unix epoch.
-    pub since: Option<Duration>,
-    /// Includes the children below the path.
-    pub recursive: bool,
-    /// Set if the request continues a stream that broke.
-    pub resume: Option<LogResume>,
-    /// Asks only this node.
-    #[serde(default, with = "added::LogNode")]
-    pub node: Option<NodeName>,
-}
-
-/// Says where a stream continues.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogResume {
-    /// The positions of the nodes that have answered before.
-    pub positions: BTreeMap<NodeName, LogPositions>,
-    /// When following began. The other nodes send all lines since then.
-    pub began: Duration,
-    /// The tail of the first request. The other nodes send at least so many lines.
-    pub tail: u32,
-}
 
 /// The fields of [`Call::Logs`] as one value.
 #[derive(Debug, Clone, PartialEq, Eq)]

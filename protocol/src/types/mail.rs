@@ -6,6 +6,8 @@
 //!                               └──── Settlement ◄──┴───── worker::FromWorker ── worker
 //! ```
 
+pub(crate) mod effects;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -15,11 +17,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use self::effects::Effects;
 use crate::types::cause::CauseClass;
 use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path};
-use crate::types::keyed::Effects;
 use crate::types::schedule::ScheduleRow;
+pub use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 
 /// Most bytes in the payload of a message, or in a reply.
 pub const MAX_PAYLOAD: usize = 1 << 20;
@@ -27,8 +30,6 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 pub const MAX_HEADERS: usize = 16 << 10;
 /// Most bytes in the id of a message.
 pub const MAX_MESSAGE_ID: usize = 256;
-/// Most bytes that all mailboxes of a cluster hold together, dead letters included. See `docs/mailboxes.md#capacity`.
-pub const MAX_MAIL_BYTES: u64 = 512 << 20;
 /// What a message counts against bounds of bytes beyond its payload, headers and id.
 pub const MESSAGE_OVERHEAD: u64 = 128;
 /// Most bytes of a worker's own word about a failure.

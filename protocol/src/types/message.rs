@@ -7,20 +7,22 @@
 
 mod answer;
 mod change;
+pub(crate) mod logs;
 mod query;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::answer::*;
 pub use self::change::*;
+use self::logs::LogReadOptions;
 pub use self::query::*;
 use crate::types::codec::table as added;
 use crate::types::files::FileCall;
 use crate::types::ids::{NodeName, Path};
-use crate::types::logs::LogReadOptions;
 use crate::types::rejection::Rejection;
-use crate::types::spec::Signal;
+use crate::types::signal::Signal;
 use crate::types::view::MemberRow;
+pub use crate::types::view::settled::Settled;
 
 /// The current version of the protocol, as the ALPN of a connection.
 pub const ALPN: &[u8] = b"pando/2";

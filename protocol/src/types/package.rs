@@ -6,7 +6,7 @@ use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::files::Checksum;
+use crate::types::checksum::Checksum;
 
 /// The most bytes in the files of one entry of `files`, or in an image.
 pub const MAX_PACKAGE_BYTES: u64 = 1 << 30;

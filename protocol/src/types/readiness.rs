@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::types::deploy::Deployment;
 use crate::types::ids::Path;
-use crate::types::message::Settled;
+use crate::types::view::settled::Settled;
 
 /// A tree must stay whole for this long. A child without a probe that crashes at once is ready for an instant, again and again.
 const HOLD: Duration = Duration::from_millis(500);

@@ -22,7 +22,8 @@ use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::types::mail::{Hand, Readiness, Settlement};
 use crate::types::service::{RoutingTable, ServiceRoutes};
-use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown, Signal};
+use crate::types::signal::Signal;
+use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown};
 
 /// From a runner to each voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::files::ChildFile;
+use self::job::JobSpec;
+use self::on_demand::OnDemand;
+use crate::types::checksum::Checksum;
 use crate::types::codec::table as added;
-use crate::types::files::{Checksum, ChildFile};
 use crate::types::ids::{ChildId, Path, TreeName};
-use crate::types::job::JobSpec;
-use crate::types::on_demand::OnDemand;
 use crate::types::package::{Image, Package};
 
 mod budget;
@@ -22,16 +23,18 @@ mod check;
 mod clients;
 mod cycles;
 mod disconnect;
-mod files;
+pub(crate) mod files;
 mod flat;
 mod health;
+pub(crate) mod job;
 mod label;
 mod limits;
-mod mailbox;
+pub(crate) mod mailbox;
+pub(crate) mod on_demand;
 mod policies;
 mod ports;
 mod schedule;
-mod warnings;
+pub(crate) mod warnings;
 
 pub use check::SpecMistake;
 #[cfg(all(feature = "json", feature = "spec-files"))]

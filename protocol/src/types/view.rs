@@ -1,5 +1,7 @@
 //! What reading the cluster shows: rows with stable names, for tables and for JSON alike.
 
+pub(crate) mod settled;
+
 use serde::{Deserialize, Serialize};
 
 use crate::types::cause::{Cause, CauseChain, CauseClass};

@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use super::effects::is_plain;
 use super::outcome::Consequence;
 use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
-use crate::types::keyed::Effects;
 use crate::types::mail::MAX_FAILURE;
+use crate::types::mail::effects::Effects;
 
 /// The variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";

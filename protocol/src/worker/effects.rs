@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::words::{bytes, from_json, write_compactly};
 use crate::types::input::{path, without_bom};
-use crate::types::keyed::{Effects, FollowUp, StateChange};
+use crate::types::mail::effects::{Effects, FollowUp, StateChange};
 use crate::types::mail::{Headers, NewMessage, Payload};
 use crate::types::schedule::MAX_DELAY;
 
@@ -183,7 +183,7 @@ impl Serialize for FollowUpObject<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::keyed::MAX_EFFECTS;
+    use crate::types::mail::effects::MAX_EFFECTS;
     use crate::worker::{FromWorker, MAX_LINE};
 
     fn read(fields: &str) -> Result<FromWorker, String> {

@@ -5,8 +5,8 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-use crate::types::keyed::Effects;
 use crate::types::mail::Payload;
+use crate::types::mail::effects::Effects;
 
 /// The result of a handler that has succeeded: a reply for the sender that asked, or whole [`Effects`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

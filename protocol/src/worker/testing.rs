@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 
 use super::typed::{handle, read_state, to_json};
 use super::{Delivery, Failure, Incoming, Message};
-use crate::types::keyed::{FollowUp, StateChange};
+use crate::types::mail::effects::{FollowUp, StateChange};
 use crate::types::mail::{Headers, Payload};
 
 /// A message for the test of a handler. Its body and state pass through JSON, as they do in a cluster.
@@ -111,7 +111,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::types::keyed::MAX_STATE;
+    use crate::types::mail::effects::MAX_STATE;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

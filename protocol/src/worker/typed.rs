@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Delivery, Failure, Message, Progress, Worker, WorkerError};
 use crate::types::input::path;
-use crate::types::keyed::{Effects, FollowUp, StateChange};
+use crate::types::mail::effects::{Effects, FollowUp, StateChange};
 use crate::types::mail::{Headers, NewMessage, Payload};
 
 /// Handles up to `concurrency` messages at once, until the node stops this worker.

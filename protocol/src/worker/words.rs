@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::effects::{self, EffectFields, RawField};
 use super::{MAX_LINE_TO_WORKER, repair};
 use crate::types::input::{is_wide_text, without_bom};
-use crate::types::keyed::{Effects, Marks};
+use crate::types::keyed::Marks;
+use crate::types::mail::effects::Effects;
 use crate::types::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
 
 /// A message, as its worker gets it.

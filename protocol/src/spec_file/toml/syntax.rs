@@ -6,7 +6,7 @@ use ::toml::de::Error;
 
 use super::super::document::{MAX_NESTING, TextSpan, found, shortened};
 use super::super::mistake::RawMistake;
-use super::super::spelling::is_one_slip_from;
+use crate::types::spelling::is_one_slip_from;
 
 /// Most syntax errors that are listed: where a bracket is missing, each line that follows is one.
 const MOST: usize = 10;

@@ -7,12 +7,13 @@ use super::super::keys::{self, FileKeys, SpecKey};
 use super::super::mistake::RawMistake;
 use super::super::scan::{Exclusion, names_in};
 use super::super::sources::Shipment;
-use super::super::spelling::nearest;
 use super::super::values::SpecReader;
-use crate::types::files::{Checksum, ChildFile};
+use crate::types::checksum::Checksum;
 use crate::types::input::misleading_path;
 use crate::types::package::{Package, PackageKind};
+use crate::types::spec::files::ChildFile;
 use crate::types::spec::{CheckHeaders, ProcessSpec};
+use crate::types::spelling::nearest;
 
 const ENTRY: &str = "a path such as \"app.py\", or a table such as { from = \"build/app\", to = \"bin/app\" }";
 /// The mode of a file that is not read from the client's disk.

@@ -3,8 +3,8 @@
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
 use crate::spec_file::cron::{BadCron, CronTimes};
-use crate::types::job::JobSpec;
 use crate::types::spec::Restart;
+use crate::types::spec::job::JobSpec;
 
 /// The keys that mean nothing without `cron`.
 const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
-use super::super::spelling::is_one_slip_from;
 use super::super::values::SpecReader;
 use crate::types::input::misleading_path;
-use crate::types::mail::MAX_MAIL_BYTES;
-use crate::types::spec::{
-    Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown, Signal,
-};
+use crate::types::signal::Signal;
+use crate::types::spec::mailbox::MAX_MAIL_BYTES;
+use crate::types::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown};
+use crate::types::spelling::is_one_slip_from;
 
 /// Specs may have variables with these names, because they became keys later.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];

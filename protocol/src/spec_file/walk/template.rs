@@ -3,8 +3,8 @@
 use super::super::document::{Element, ElementValue};
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
-use crate::types::on_demand::{MAX_EVERY_NODE, OnDemand, Parameters};
 use crate::types::spec::Restart;
+use crate::types::spec::on_demand::{MAX_EVERY_NODE, OnDemand, Parameters};
 
 impl SpecReader<'_> {
     pub fn parameters(&mut self, element: &Element) -> Option<Box<OnDemand>> {

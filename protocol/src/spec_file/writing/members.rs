@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use crate::types::checksum::Checksum;
 use crate::types::deploy::HIDDEN;
-use crate::types::files::Checksum;
 use crate::types::ids::Path;
 use crate::types::package::{Package, PackageKind};
+use crate::types::signal::Signal;
 use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
-    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Restart, ScheduleSpec, ServiceSpec, Shutdown, Signal,
-    Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
+    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Restart, ScheduleSpec, ServiceSpec, Shutdown, Strategy,
+    SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
 };
 
 /// Keys with their values, in the order in which they are written.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::logs::{LogPosition, LogPositions};
 use super::{Changed, Difference, MembersChanged};
 use crate::types::backup::BackupRecord;
 use crate::types::codec::table as added;
@@ -12,7 +13,6 @@ use crate::types::files::FileReply;
 use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::job::JobRow;
 use crate::types::keyed::{KeyRow, KeySummary};
-use crate::types::logs::{LogPosition, LogPositions};
 use crate::types::mail::{DeadLetterRow, MailboxRow, MessageRow, Payload};
 use crate::types::rejection::Rejection;
 use crate::types::service::InstanceRow;
@@ -20,9 +20,8 @@ use crate::types::session::Build;
 use crate::types::spec::TreeSpec;
 use crate::types::token::{Revocation, TokenRow};
 use crate::types::trouble::Trouble;
-use crate::types::view::{
-    ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict,
-};
+use crate::types::view::settled::Settled;
+use crate::types::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 
 /// The answer to a [`Call`](super::Call) with one answer.
 pub type Answer = Result<Reply, Rejection>;
@@ -165,36 +164,6 @@ pub enum Asked {
     },
     /// It is not known, or not any more: replies are kept for a minute.
     Unknown,
-}
-
-/// Whether what a spec asks for is there.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-pub struct Settled {
-    /// Whether everything at and below the path that should run is ready.
-    pub whole: bool,
-    /// Why it can never become whole by itself: a failed tree, with its causes.
-    pub failed: Option<String>,
-    /// The verdict on the member.
-    pub verdict: Verdict,
-    /// Children that are ready.
-    pub ready: u32,
-    /// Children that should run.
-    pub configured: u32,
-    /// What is missing, for a line of progress: the first few members and what each waits for.
-    pub missing: Vec<String>,
-    /// Whether a rolling update is replacing a process now.
-    #[serde(default, with = "added::SettledUpdating")]
-    pub updating: bool,
-    /// Why it will not become whole by itself although the tree runs: an update has halted, or a child has failed.
-    #[serde(default, with = "added::SettledStuck")]
-    pub stuck: Option<String>,
-    /// Why the last update of the tree was reverted automatically.
-    #[serde(default, with = "added::SettledReverted")]
-    pub reverted: Option<String>,
-    /// Whether a template at or below the path is up, so that children can be spawned.
-    #[serde(default, with = "added::SettledTemplate")]
-    pub can_spawn: bool,
 }
 
 /// One item of a stream.

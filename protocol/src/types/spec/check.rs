@@ -11,9 +11,9 @@ use super::{
     MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_TIME, MIN_BACKOFF, MailboxSpec, Pool, Restart,
     SupervisorSpec, TreeSpec, Work, budget,
 };
-use crate::types::files::MAX_TREE_FILES;
 use crate::types::ids::{MAX_DEPTH, Path};
-use crate::types::mail::MAX_MAIL_BYTES;
+use crate::types::spec::files::MAX_TREE_FILES;
+use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 
 mod confinement;
 mod disconnect;

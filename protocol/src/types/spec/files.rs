@@ -1,17 +1,36 @@
-//! Lists and checks the files of a spec.
+//! The files of a spec: their type, their limits and their checks.
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::check::process::is_plain_path;
 use super::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
-use crate::types::files::{Checksum, ChildFile, MAX_CHILD_FILES};
+use crate::types::checksum::Checksum;
 use crate::types::ids::Path;
 use crate::types::package::{MAX_CHILD_PIECES, MAX_MOUNTS, Mount, Package, PackageKind};
 
+/// The most files in one tree. Their names and checksums must fit into one log entry with the spec.
+pub const MAX_TREE_FILES: usize = 4_096;
+/// The most files of one child. Its node gets the list, and checks each file, at every start.
+pub const MAX_CHILD_FILES: usize = 256;
 /// The longest path of a file. No part of it is then too long for a file system.
 const MAX_PATH: usize = 255;
 /// The most bytes in all URLs of a child. A node gets them with each run.
 const MAX_URL_BYTES: usize = 16 << 10;
+
+/// A file that is copied into a child's own folder before the child starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildFile {
+    /// Its path below that folder.
+    pub to: String,
+    /// The checksum of its content.
+    pub checksum: Checksum,
+    /// Its permission bits.
+    pub mode: u32,
+    /// The URL from which nodes download it. If this is `None`, the voters store it.
+    pub url: Option<String>,
+}
 
 impl TreeSpec {
     /// The processes and pools that have files, in tree order.

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{Backoff, MAX_BACKOFF};
 use crate::types::codec::table as added;
 
+/// Most bytes that all mailboxes of a cluster hold together, dead letters included. See `docs/mailboxes.md#capacity`.
+pub const MAX_MAIL_BYTES: u64 = 512 << 20;
 /// How far the delay of retries grows beyond `retry_delay`: doubled at each, to this many times it.
 const RETRY_GROWTH: u32 = 64;
 

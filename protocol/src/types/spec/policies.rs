@@ -192,7 +192,7 @@ fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
     let mut known = children.keys().take(COMPARED);
     let name = missing.name();
     #[cfg(feature = "spec-files")]
-    let nearest = crate::spec_file::nearest_word(name, known.clone().map(Path::name));
+    let nearest = crate::types::spelling::nearest(name, known.clone().map(Path::name));
     #[cfg(feature = "spec-files")]
     let name = nearest.as_deref().unwrap_or(name);
     let meant = known.find(|path| path.name() == name);

@@ -1,6 +1,6 @@
 //! Warnings about specs that are valid but probably do not do what their author expects.
 
-mod daemons;
+pub(crate) mod daemons;
 
 use std::ops::RangeInclusive;
 
@@ -20,8 +20,15 @@ const UNLIKELY_CORES: u32 = 100;
 
 impl TreeSpec {
     /// The warnings to show when this spec is applied.
+    // With the feature, `spec_file` defines this method, because only it knows the keys of a spec file.
+    #[cfg(not(feature = "spec-files"))]
     pub fn warnings(&self) -> Vec<SpecMistake> {
-        let mut warnings = below(&Path::root(&self.name), &self.root);
+        self.warnings_with(|_| false)
+    }
+
+    /// All warnings. `is_spec_key` recognizes the keys of a child, which may have slipped into its table `env`.
+    pub(crate) fn warnings_with(&self, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
+        let mut warnings = below(&Path::root(&self.name), &self.root, is_spec_key);
         warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
             let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));
             steps.map(|what| SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what })
@@ -52,21 +59,6 @@ impl TreeSpec {
     }
 }
 
-#[cfg(feature = "spec-files")]
-impl crate::spec_file::SpecBundle {
-    /// The warnings of the spec, and those about the shell scripts among its files.
-    pub fn warnings(&self) -> Vec<SpecMistake> {
-        let mut warnings = self.spec.warnings();
-        for (at, process) in self.spec.children_with_files() {
-            warnings.extend(process.files.iter().find_map(|file| {
-                let what = daemons::script_warning(&file.to, self.contents.get(&file.checksum)?)?;
-                Some(SpecMistake { at: at.clone(), key: "files".into(), what })
-            }));
-        }
-        warnings
-    }
-}
-
 /// The default suits short messages, whereas scheduled work often takes long.
 fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
     let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
@@ -83,17 +75,17 @@ fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
     })
 }
 
-fn below(at: &Path, spec: &SupervisorSpec) -> Vec<SpecMistake> {
+fn below(at: &Path, spec: &SupervisorSpec, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
     let each = spec.children.iter().flat_map(|child| match &child.work {
-        Work::Supervisor(spec) => below(&at.child(&child.id), spec),
-        Work::Process(spec) => process(&at.child(&child.id), spec, 1),
-        Work::Pool(pool) => process(&at.child(&child.id), &pool.process, pool.count),
+        Work::Supervisor(spec) => below(&at.child(&child.id), spec, is_spec_key),
+        Work::Process(spec) => process(&at.child(&child.id), spec, 1, is_spec_key),
+        Work::Pool(pool) => process(&at.child(&child.id), &pool.process, pool.count, is_spec_key),
     });
     each.collect()
 }
 
 /// `count` is the number of workers. Each adds its index to the fixed ports.
-fn process(at: &Path, spec: &ProcessSpec, count: u32) -> Vec<SpecMistake> {
+fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, what: Option<String>| {
         warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
@@ -114,7 +106,7 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32) -> Vec<SpecMistake> {
     }
     warn("cwd", spec.cwd.as_deref().and_then(path));
     for (name, value) in &spec.env {
-        warn(&format!("env.{}", name.escape_debug()), variable(name, value));
+        warn(&format!("env.{}", name.escape_debug()), variable(name, value, is_spec_key));
     }
     warn("mailbox.prefetch", spec.mailbox.as_ref().and_then(|mailbox| prefetch(&spec.command, mailbox)));
     warn("mailbox.max_attempts", spec.mailbox.as_ref().and_then(attempts));
@@ -183,9 +175,8 @@ fn path(path: &str) -> Option<String> {
 }
 
 /// The warning never contains the value, which may be a secret.
-fn variable(name: &str, value: &str) -> Option<String> {
-    #[cfg(feature = "spec-files")]
-    if crate::spec_file::is_member_key(name) {
+fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<String> {
+    if is_spec_key(name) {
         return Some(format!("is an environment variable here: to set the key {name}, move it above [children.env]"));
     }
     let refers_to = |name: &&str| value.contains(&format!("${name}"));

@@ -2,9 +2,10 @@
 
 use super::{Check, Written};
 use crate::types::ids::Path;
+use crate::types::signal::Signal;
 use crate::types::spec::{
     CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, MAX_ATTEMPTS, MIN_BACKOFF, NetworkCheck, ProcessSpec,
-    Ready, ReadyOptions, Recheck, Signal,
+    Ready, ReadyOptions, Recheck,
 };
 
 /// Servers refuse requests with much longer headers.

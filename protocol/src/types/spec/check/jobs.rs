@@ -2,7 +2,7 @@
 
 use super::Check;
 use crate::types::ids::Path;
-use crate::types::job::MAX_RETRIES;
+use crate::types::spec::job::MAX_RETRIES;
 use crate::types::spec::{ChildSpec, ExitAction, MAX_SCHEDULES, OnDisconnect, Pool, ProcessSpec, Ready, Restart, Work};
 
 impl Check {

@@ -2,7 +2,7 @@
 
 use super::{Check, Written};
 use crate::types::ids::Path;
-use crate::types::on_demand::{MAX_PARAMETERS, MAX_SPAWNED, MAX_VALUE_BYTES, MIN_ABANDON_AFTER, Parameters};
+use crate::types::spec::on_demand::{MAX_PARAMETERS, MAX_SPAWNED, MAX_VALUE_BYTES, MIN_ABANDON_AFTER, Parameters};
 use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Restart, TreeSpec, Work};
 
 impl Check {

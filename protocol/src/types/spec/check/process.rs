@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{Check, Written};
-use crate::types::files::MAX_TREE_FILES;
 use crate::types::ids::Path;
+use crate::types::spec::files::MAX_TREE_FILES;
 use crate::types::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
 
 /// Each message of a child is compared with these paths.

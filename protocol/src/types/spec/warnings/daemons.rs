@@ -12,7 +12,7 @@ pub(super) fn warning(command: &Command) -> Option<String> {
 
 /// The same for a file, if its name or its first line says that it is a shell script. Comments do not count.
 #[cfg(feature = "spec-files")]
-pub(super) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
+pub(crate) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
     let text = str::from_utf8(content).ok()?;
     let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
     if !name.ends_with(".sh") && !interpreter.split_whitespace().any(|word| word.ends_with("sh")) {

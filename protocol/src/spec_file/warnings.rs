@@ -1,0 +1,27 @@
+//! The warnings that need the keys of a spec file or the content of its files.
+
+use super::SpecBundle;
+use super::keys::is_member_key;
+use crate::types::spec::warnings::daemons::script_warning;
+use crate::types::spec::{SpecMistake, TreeSpec};
+
+impl TreeSpec {
+    /// The warnings to show when this spec is applied. They include environment variables that are named like spec keys.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        self.warnings_with(is_member_key)
+    }
+}
+
+impl SpecBundle {
+    /// The warnings of the spec, and those about the shell scripts among its files.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        let mut warnings = self.spec.warnings();
+        for (at, process) in self.spec.children_with_files() {
+            warnings.extend(process.files.iter().find_map(|file| {
+                let what = script_warning(&file.to, self.contents.get(&file.checksum)?)?;
+                Some(SpecMistake { at: at.clone(), key: "files".into(), what })
+            }));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,87 @@
+//! The effects of a handler that succeeds: its reply, the new state of its key, and follow-up messages.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{NewMessage, Payload};
+use crate::types::ids::Path;
+
+/// The most bytes in the state of a key.
+pub const MAX_STATE: usize = 64 << 10;
+/// The most that the reply, the state and the follow-ups of one `done` may weigh together.
+pub const MAX_EFFECTS: usize = 2 << 20;
+/// What a header of a follow-up weighs beside its name and value. Without it, many tiny headers could overflow a frame.
+const HEADER_OVERHEAD: usize = 18;
+
+/// Everything that takes effect together if a handler succeeds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Effects {
+    /// The reply for the sender, if it has asked for one.
+    pub reply: Option<Payload>,
+    /// What becomes of the state of the message's key.
+    pub state: StateChange,
+    /// The messages to send, in order.
+    pub follow_ups: Vec<FollowUp>,
+}
+
+impl Effects {
+    /// What counts against [`MAX_EFFECTS`].
+    pub fn weight(&self) -> usize {
+        let state = if let StateChange::Replace(state) = &self.state { state.len() } else { 0 };
+        let follow_ups = self.follow_ups.iter().map(|FollowUp { to, message, .. }| {
+            to.as_str().len() + message.weight() as usize + message.headers.len() * HEADER_OVERHEAD
+        });
+        self.reply.as_ref().map_or(0, Payload::len) + state + follow_ups.sum::<usize>()
+    }
+
+    /// Checks the size of the state and of the whole.
+    ///
+    /// # Errors
+    /// A sentence that names the limit.
+    pub fn check_size(&self) -> Result<(), String> {
+        if let StateChange::Replace(state) = &self.state
+            && state.len() > MAX_STATE
+        {
+            return Err(format!("the new state has {} bytes, and at most {MAX_STATE} are allowed", state.len()));
+        }
+        match self.weight() {
+            ..=MAX_EFFECTS => Ok(()),
+            bytes => Err(format!(
+                "the reply, the state and the follow-ups have {bytes} bytes together, and at most {MAX_EFFECTS} are allowed"
+            )),
+        }
+    }
+}
+
+/// What a handler does with the state of its key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateChange {
+    /// The state stays as it is.
+    #[default]
+    Keep,
+    /// These bytes are the new state.
+    Replace(Payload),
+    /// The key has no state any more.
+    Delete,
+}
+
+/// A message that is sent if its handler succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FollowUp {
+    /// The worker or pool.
+    pub to: Path,
+    /// The message.
+    pub message: NewMessage,
+    /// How long it stays scheduled. Zero enqueues it at once.
+    pub delay: Duration,
+}
+
+impl FollowUp {
+    /// A follow-up without a delay.
+    pub fn new(to: Path, message: NewMessage) -> Self {
+        Self { to, message, delay: Duration::ZERO }
+    }
+}

@@ -1,0 +1,45 @@
+//! The keys that make a process a job. See `docs/jobs.md`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ProcessSpec, ScheduleSpec, TreeSpec, Work};
+use crate::types::ids::Path;
+
+/// The most that `retries` can be.
+pub const MAX_RETRIES: u32 = 1_000;
+
+/// What makes a process a job. The default is a job that runs once, without a time limit and without retries.
+///
+/// The child must have [`Restart::Temporary`](crate::spec::Restart::Temporary).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobSpec {
+    /// The times at which it runs. Without a schedule, it runs when its supervisor starts. The payload must be empty.
+    pub schedule: Option<ScheduleSpec>,
+    /// A run that lasts longer is stopped, and has failed.
+    pub timeout: Option<Duration>,
+    /// How often a failed run is repeated.
+    pub retries: u32,
+    /// The time for which a run was started, in milliseconds since the Unix epoch. The cluster fills this in when it
+    /// sends the run to its node. It has no meaning in a tree.
+    pub scheduled_for: Option<u64>,
+}
+
+impl ProcessSpec {
+    /// The schedule, if this is a cron job.
+    pub fn cron(&self) -> Option<&ScheduleSpec> {
+        self.job.as_ref()?.schedule.as_ref()
+    }
+}
+
+impl TreeSpec {
+    /// The cron jobs with their schedules, in tree order.
+    pub fn cron_jobs(&self) -> impl Iterator<Item = (Path, &ScheduleSpec)> {
+        self.children().into_iter().filter_map(|(path, child)| match &child.work {
+            Work::Process(process) => Some((path, process.cron()?)),
+            Work::Pool(_) | Work::Supervisor(_) => None,
+        })
+    }
+}

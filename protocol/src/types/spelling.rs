@@ -1,0 +1,26 @@
+//! Finds the known word that a misspelled word resembles. The checks of a spec and the reader of spec files use it.
+
+/// The known word that looks most like `word`, if one does.
+pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
+    // A word much longer than any of ours is no slip of the finger, and the measure takes the square of its length.
+    let word: String = word.chars().take(40).collect::<String>().to_lowercase();
+    known
+        .map(|candidate| (likeness(&word, &candidate.to_lowercase()), candidate))
+        .filter(|(likeness, _)| *likeness >= ALIKE)
+        .max_by(|(a, _), (b, _)| a.total_cmp(b))
+        .map(|(_, candidate)| candidate.to_owned())
+}
+
+/// Whether at most one letter is wrong, missing, added or swapped. Case does not count.
+pub(crate) fn is_one_slip_from(word: &str, known: &str) -> bool {
+    word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1
+}
+
+/// From 0 to 1. One slip always counts as alike: the measure is too strict with words of two or three letters.
+fn likeness(word: &str, candidate: &str) -> f64 {
+    let likeness = strsim::jaro_winkler(word, candidate);
+    if is_one_slip_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
+}
+
+/// Words less alike than this do not look alike to a person.
+const ALIKE: f64 = 0.8;
