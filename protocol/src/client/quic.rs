@@ -322,7 +322,7 @@ pub fn describe(lost: &ConnectionError) -> String {
     match lost {
         ConnectionError::TransportError(error) => match alert(u64::from(error.code)) {
             Some(NO_COMMON_PROTOCOL) => tls::another_version(),
-            Some(_) if names_other_authority(&error.reason) => OTHER_AUTHORITY.to_owned(),
+            Some(UNKNOWN_CA | DECRYPT_ERROR) => OTHER_AUTHORITY.to_owned(),
             Some(_) => format!("its certificate is not valid here: {}", error.reason),
             None => error.to_string(),
         },
@@ -345,15 +345,13 @@ const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours"
 /// What is said of a peer that takes us for a stranger.
 const REFUSED: &str = "the other side refuses the certificate shown";
 
-/// Whether [`describe`] told of certificates that do not belong together: then the node is there, and whoever dials has brought
-/// the wrong ones.
+/// Whether a text from [`describe`] is about certificates of different CAs. The node is then up, and the caller has the
+/// wrong identity.
+///
+/// The released `ClientError::Unreachable` holds only these texts, so no typed value can travel with them. They come from
+/// this process and from the same two constants, so a new wording cannot break the comparison. It only chooses advice.
 pub(super) fn is_of_certificates(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(REFUSED)
-}
-
-/// The library of TLS says it only in words: a CA that it does not know, or one of the same name with another key.
-fn names_other_authority(reason: &str) -> bool {
-    reason.contains("UnknownIssuer") || reason.contains("BadSignature")
 }
 
 /// Whether the connection ended because one side did not accept the other: then no request on it was looked at.
@@ -415,3 +413,7 @@ const BULK_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 32 << 20;
 /// The TLS alert `no_application_protocol`.
 const NO_COMMON_PROTOCOL: u64 = 120;
+/// The TLS alert `unknown_ca`.
+const UNKNOWN_CA: u64 = 48;
+/// The TLS alert `decrypt_error`. A signature was not verified, for example that of a CA with our name and another key.
+const DECRYPT_ERROR: u64 = 51;

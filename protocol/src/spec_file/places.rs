@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::document::{KeyValue, TextSpan};
 use super::mistake::RawMistake;
 use crate::types::ids::Path;
-use crate::types::spec::SpecMistake;
+use crate::types::spec::{Backoff, SpecMistake};
 
 /// The place of a key: from the key to the end of its value, and the value alone.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(super) struct Places {
     members: BTreeMap<Path, TextSpan>,
     keys: BTreeMap<(Path, String), KeySpans>,
     unread_children: BTreeSet<Path>,
+    /// The backoff of each child that has this key, with the defaults filled in.
+    backoffs: BTreeMap<Path, Backoff>,
 }
 
 impl Places {
@@ -44,6 +46,11 @@ impl Places {
     /// Notes that the children of a supervisor could not all be read, so that nobody counts them.
     pub fn unread_children(&mut self, at: &Path) {
         self.unread_children.insert(at.clone());
+    }
+
+    /// Records the backoff of a child, so that a mistake in it can name its default values.
+    pub fn backoff(&mut self, at: &Path, backoff: Backoff) {
+        self.backoffs.insert(at.clone(), backoff);
     }
 
     /// What the checks of the whole found, with places, save what only follows from `findings`: a value that could not be
@@ -82,10 +89,9 @@ impl Places {
     /// What is wrong, with the values that nobody wrote named as defaults.
     fn message_of(&self, mistake: &SpecMistake) -> String {
         let SpecMistake { at, key, what } = mistake;
-        let unwritten = |key: &str| self.written(at, key).is_none();
-        match key.as_str() {
-            "backoff.cap" if what.starts_with("cap ") && unwritten(key) => format!("the default {what}"),
-            "backoff.cap" if unwritten("backoff.base") => what.replace("below base ", "below the default base "),
+        match self.backoffs.get(at).filter(|backoff| key == "backoff.cap" && backoff.cap < backoff.base) {
+            Some(backoff) if !self.is_written(at, "backoff.cap") => backoff.cap_below_base("the default cap", "base"),
+            Some(backoff) if !self.is_written(at, "backoff.base") => backoff.cap_below_base("cap", "the default base"),
             _ => what.clone(),
         }
     }

@@ -203,6 +203,7 @@ impl SpecReader<'_> {
         if fields.get("cap").is_none() {
             backoff.cap = backoff.cap.max(backoff.base.min(MAX_BACKOFF));
         }
+        self.places.backoff(&self.at, backoff);
         Some(backoff)
     }
 }

@@ -84,17 +84,37 @@ pub fn folder(text: OsString) -> Result<PathBuf, String> {
 
 /// Says why a path will not lead where its author expects, if it was written for a shell, another tool or Windows.
 pub fn misleading_path(path: &str) -> Option<&'static str> {
-    let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
-    if path.starts_with('~') || path.split('$').skip(1).any(begins_name) {
-        Some("~ and $NAME are not expanded: write the whole path, from /")
-    } else if path.strip_prefix('%').is_some_and(begins_name) || path.contains("%(") || path.contains("{{") {
-        Some("placeholders are not expanded: write the whole path, from /")
-    } else if matches!(path.as_bytes(), [_, b':', b'/' | b'\\', ..] | [b'\\', ..] | [b'.', b'\\', ..]) {
-        Some("this is a Windows path, and nodes run on Linux: write the whole path, from /")
-    } else if path.trim() != path || path.starts_with(['"', '\'']) {
-        Some("the blanks, line ends or quotes around this path would become part of its name: remove them")
-    } else {
-        None
+    PathMistake::of(path).map(|mistake| mistake.message)
+}
+
+/// Why a path is [misleading](misleading_path).
+pub(crate) struct PathMistake {
+    /// The problem alone, for callers that give their own advice.
+    #[cfg_attr(not(feature = "spec-files"), expect(dead_code, reason = "only the reader of spec files needs it"))]
+    pub problem: &'static str,
+    /// The problem, followed by the usual advice.
+    pub message: &'static str,
+}
+
+impl PathMistake {
+    pub(crate) fn of(path: &str) -> Option<Self> {
+        macro_rules! mistake {
+            ($problem:literal, $advice:literal) => {
+                Some(Self { problem: $problem, message: concat!($problem, ": ", $advice) })
+            };
+        }
+        let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
+        if path.starts_with('~') || path.split('$').skip(1).any(begins_name) {
+            mistake!("~ and $NAME are not expanded", "write the whole path, from /")
+        } else if path.strip_prefix('%').is_some_and(begins_name) || path.contains("%(") || path.contains("{{") {
+            mistake!("placeholders are not expanded", "write the whole path, from /")
+        } else if matches!(path.as_bytes(), [_, b':', b'/' | b'\\', ..] | [b'\\', ..] | [b'.', b'\\', ..]) {
+            mistake!("this is a Windows path, and nodes run on Linux", "write the whole path, from /")
+        } else if path.trim() != path || path.starts_with(['"', '\'']) {
+            mistake!("the blanks, line ends or quotes around this path would become part of its name", "remove them")
+        } else {
+            None
+        }
     }
 }
 

@@ -42,8 +42,10 @@ pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// Neither `--header` nor an HTTP header can have this name, and the cluster refuses it from other senders.
 pub const REDELIVERED: &str = "pando=redelivered";
 /// The reason in a rejection begins with these words if the mailbox does not know a message id.
+/// The text is part of the released wire format, and must never change.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";
 /// The reason in a rejection begins with these words if a message cannot be shown because a worker has finished it.
+/// The text is part of the released wire format, and must never change.
 pub const FINISHED_MESSAGE: &str = "has finished message";
 
 /// Bytes that nobody but sender and worker reads.

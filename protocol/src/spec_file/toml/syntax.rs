@@ -58,8 +58,8 @@ fn foreign_syntax(text: &str, at: usize) -> Option<RawMistake> {
     mark(after_key, 1, format!("expected {ASSIGNMENT}, found `:`; TOML writes key = value"))
 }
 
-/// The parser tells its kinds of errors apart by their texts only. One that is not known here is passed on, with what was
-/// found.
+/// Rewords an error of the parser. The `toml` crate has no typed kinds of errors, so this has to match its texts. An
+/// unknown text is passed on, together with what was found. The spec is refused in either case.
 fn what(text: &str, span: &TextSpan, message: &str) -> String {
     let (kind, expected) = message.split_once(", expected ").unwrap_or((message, ""));
     let found = found(text, span.start);

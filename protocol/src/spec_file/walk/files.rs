@@ -9,7 +9,7 @@ use super::super::scan::{Exclusion, names_in};
 use super::super::sources::Shipment;
 use super::super::values::SpecReader;
 use crate::types::checksum::Checksum;
-use crate::types::input::misleading_path;
+use crate::types::input::{PathMistake, misleading_path};
 use crate::types::package::{Package, PackageKind};
 use crate::types::spec::files::ChildFile;
 use crate::types::spec::{CheckHeaders, ProcessSpec};
@@ -18,6 +18,25 @@ use crate::types::spelling::nearest;
 const ENTRY: &str = "a path such as \"app.py\", or a table such as { from = \"build/app\", to = \"bin/app\" }";
 /// The mode of a file that is not read from the client's disk.
 const DEFAULT_MODE: u32 = 0o644;
+
+/// Why an entry of `files` or `image` cannot be used. Each variant holds the message for the user.
+pub(super) enum EntryError {
+    /// The entry names a local file that does not exist.
+    MissingFile(String),
+    Other(String),
+}
+
+impl From<String> for EntryError {
+    fn from(message: String) -> Self {
+        Self::Other(message)
+    }
+}
+
+impl From<EntryError> for String {
+    fn from((EntryError::MissingFile(message) | EntryError::Other(message)): EntryError) -> Self {
+        message
+    }
+}
 
 impl SpecReader<'_> {
     pub fn files(&mut self, element: &Element, process: &mut ProcessSpec) {
@@ -105,9 +124,8 @@ impl SpecReader<'_> {
     /// The child has `earlier` files already.
     fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<Shipment, String> {
         let (from, to) = (entry.from.as_deref().unwrap_or_default(), entry.to.as_deref());
-        if let Some(why) = to.and_then(misleading_path) {
-            let why = why.split(':').next().unwrap_or(why);
-            return Err(format!("{why}: write a path below the child's own folder, such as to = \"bin/app\""));
+        if let Some(PathMistake { problem, .. }) = to.and_then(PathMistake::of) {
+            return Err(format!("{problem}: write a path below the child's own folder, such as to = \"bin/app\""));
         }
         let shipment = if entry.unpack || entry.pieces.is_some() {
             if entry.mode.is_some() || entry.keep_links || !entry.exclude.is_empty() {
@@ -141,11 +159,13 @@ impl SpecReader<'_> {
         entry: &FileKeys,
         to: String,
         kind: PackageKind,
-    ) -> Result<Package, String> {
+    ) -> Result<Package, EntryError> {
         let pieces = match (&entry.pieces, self.local_path(entry)?) {
             (Some(pieces), _) if entry.from.is_none() && entry.sha256.is_none() => pieces.clone(),
             (Some(_), _) => {
-                return Err("pieces names what the cluster has already: remove it, or from and sha256".into());
+                return Err(EntryError::Other(
+                    "pieces names what the cluster has already: remove it, or from and sha256".into(),
+                ));
             }
             (None, Some(path)) => self.sources.read_archive(&path, entry.sha256)?,
             (None, None) => {
@@ -156,9 +176,9 @@ impl SpecReader<'_> {
     }
 
     /// The file or folder that an entry names on the disk of the client, if it names one.
-    fn local_path(&self, entry: &FileKeys) -> Result<Option<PathBuf>, String> {
+    fn local_path(&self, entry: &FileKeys) -> Result<Option<PathBuf>, EntryError> {
         if !entry.headers.is_empty() && entry.url().is_none() {
-            return Err("headers go with a download: remove them, or give from a URL".into());
+            return Err(EntryError::Other("headers go with a download: remove them, or give from a URL".into()));
         }
         let from = entry.from.as_deref().filter(|from| !from.is_empty() && entry.url().is_none());
         let Some((folder, from)) = self.sources.folder.as_ref().zip(from) else { return Ok(None) };
@@ -167,11 +187,13 @@ impl SpecReader<'_> {
             return Ok(Some(path));
         }
         if let Ok(target) = path.read_link() {
-            return Err(format!("{path:?} is a link to {target:?}, which does not exist: correct the link"));
+            return Err(EntryError::Other(format!(
+                "{path:?} is a link to {target:?}, which does not exist: correct the link"
+            )));
         }
         let pattern = from.contains('*').then_some("patterns are not expanded, but you can name a whole folder");
         let why = misleading_path(from).or(pattern).unwrap_or("relative paths begin in the folder of the spec");
-        Err(format!("there is no file {path:?} ({why})"))
+        Err(EntryError::MissingFile(format!("there is no file {path:?} ({why})")))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys};
 use super::super::values::{SpecReader, TableEntries};
+use super::files::EntryError;
 use crate::types::package::{Image, Mount, PackageKind};
 use crate::types::spec::{Command, ProcessSpec};
 
@@ -10,9 +11,12 @@ impl SpecReader<'_> {
     pub fn image(&mut self, element: &Element, process: &mut ProcessSpec) -> Option<()> {
         let expected = "the path of an archive such as \"app.tar\", or a table such as { from = \"https://...\", sha256 = \"...\" }";
         let entry = self.entry_keys(element, "image", keys::IMAGE, expected)?;
-        let resolved = self.resolve_archive(&entry, String::new(), PackageKind::Image).map_err(|why| {
+        let resolved = self.resolve_archive(&entry, String::new(), PackageKind::Image).map_err(|error| {
             let advice = "; Pando does not pull from registries, so save the image first: docker save -o app.tar NAME";
-            if why.starts_with("there is no file") { why + advice } else { why }
+            match error {
+                EntryError::MissingFile(why) => why + advice,
+                EntryError::Other(why) => why,
+            }
         });
         process.image = Some(Box::new(Image::new(self.unless_refused(element, &entry, resolved)?)));
         process.download_headers.extend(entry.into_download_headers());

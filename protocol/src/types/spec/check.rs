@@ -231,8 +231,7 @@ impl Check {
             self.refuse(at, "backoff.base", what);
         }
         if cap < base {
-            let what = format!("cap {} is below base {}: raise cap or lower base", Written(*cap), Written(*base));
-            self.refuse(at, "backoff.cap", what);
+            self.refuse(at, "backoff.cap", backoff.cap_below_base("cap", "base"));
         }
         if *cap > MAX_BACKOFF {
             self.refuse(at, "backoff.cap", format!("{} is longer than a day (24h)", Written(*cap)));
@@ -300,6 +299,13 @@ impl Check {
         if self.mistakes.len() < MAX_MISTAKES {
             self.mistakes.push(SpecMistake { at: at.clone(), key: key.into(), what: what.into() });
         }
+    }
+}
+
+impl Backoff {
+    /// The refusal of a cap that is below the base. `cap_name` and `base_name` introduce the two values.
+    pub(crate) fn cap_below_base(&self, cap_name: &str, base_name: &str) -> String {
+        format!("{cap_name} {} is below {base_name} {}: raise cap or lower base", Written(self.cap), Written(self.base))
     }
 }
 

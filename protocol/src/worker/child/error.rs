@@ -47,7 +47,7 @@ impl ErrorKind {
 impl From<Rejection> for SendError {
     fn from(rejection: Rejection) -> Self {
         let kind = match &rejection {
-            Rejection::WrongState { why, .. } if why.starts_with("may not send to") => ErrorKind::Forbidden,
+            _ if rejection.is_forbidden_send() => ErrorKind::Forbidden,
             Rejection::MailboxFull { .. } => ErrorKind::Full,
             Rejection::NoLeader { .. }
             | Rejection::Busy { .. }
