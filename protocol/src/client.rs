@@ -3,11 +3,11 @@
 //! ```text
 //!   Client ── dials the endpoints in turn, keeps the one that answers ──► node.<cluster>.pando
 //!     call     one request, one answer
-//!     change   the same write again and again, until one answer is certain: applied once; messages that overlap go together
+//!     change   one write, repeated until its outcome is certain and applied once; overlapping sends are batched
 //!     stream   one request, many items
 //! ```
 //!
-//! It does not look for the leader: any node passes a request on.
+//! The client does not search for the leader, because every node forwards requests to it.
 
 pub mod addresses;
 pub(crate) mod backup;
@@ -61,7 +61,7 @@ pub struct Client {
     outbox: WriteBatcher,
 }
 
-/// The connection in use, and where to look next.
+/// The connection in use, and the index of the endpoint to dial first if there is none.
 #[derive(Debug, Default)]
 struct Kept {
     first: usize,
@@ -73,19 +73,17 @@ struct Kept {
 enum AttemptFailure {
     /// Nothing was sent.
     Unreachable(Vec<(String, String)>),
-    /// It was sent, and the reply is lost; unless the node refused the connection, it may have been done.
+    /// The request was sent, but the reply was lost. It may have taken effect, unless the node refused the connection.
     Lost { endpoint: String, why: String, may_be_done: bool },
-    /// It was sent, and no reply came in time.
+    /// The request was sent, but no reply came in time.
     Late { endpoint: String },
     /// The reply cannot be read.
     Protocol { endpoint: String, why: String },
 }
 
 impl Client {
-    /// A client that will dial these `host:port` endpoints, each resolved anew at each dial. Nothing is sent yet.
-    ///
-    /// # Errors
-    /// [`ClientError::Unusable`] where there is no endpoint, or one without a port.
+    /// A client for these `host:port` endpoints. It resolves a name each time that it dials, and sends nothing yet.
+    /// Fails with [`ClientError::Unusable`] if the list is empty, or if an endpoint has no port.
     pub fn new(identity: Identity, endpoints: Vec<String>) -> Result<Self, ClientError> {
         if endpoints.is_empty() {
             let text =
@@ -114,7 +112,7 @@ impl Client {
         self
     }
 
-    /// Another time than 3 s for finding a node that answers, over all endpoints.
+    /// Sets the time limit for finding a node that answers, over all endpoints. The default is 3 s.
     pub fn with_dial_limit(mut self, limit: Duration) -> Self {
         self.dial_limit = limit;
         self
@@ -125,7 +123,7 @@ impl Client {
         &self.identity
     }
 
-    /// The name in its certificate: replies that it asks for are kept for that name.
+    /// The name in the client's certificate. The cluster stores the replies that the client asks for under this name.
     pub fn name(&self) -> &NodeName {
         self.identity.name()
     }
@@ -136,16 +134,13 @@ impl Client {
         kept.connection.as_ref().map(|(index, _)| self.endpoints[*index].clone())
     }
 
-    /// The endpoint that is asked now or will be asked next: the one in use, or where none is, the one with which dialling begins.
+    /// The endpoint in use. Without a connection, this is the endpoint that will be dialled first.
     pub fn next_endpoint(&self) -> &str {
         let kept = lock(&self.kept);
         &self.endpoints[kept.connection.as_ref().map_or(kept.first, |(index, _)| *index)]
     }
 
     /// Connects to a node, unless the client has a connection. Calls that begin together would otherwise dial once each.
-    ///
-    /// # Errors
-    /// [`ClientError::Unreachable`] if no node answers.
     pub async fn connect(&self) -> Result<(), ClientError> {
         match self.connection(Instant::now() + self.dial_limit, &BTreeSet::new()).await {
             Err(AttemptFailure::Unreachable(tried)) => Err(ClientError::Unreachable { tried }),
@@ -153,19 +148,15 @@ impl Client {
         }
     }
 
-    /// Asks once. What was not sent, and what may be repeated (reads, writes), is tried at other endpoints until `limit`. Where
-    /// a node finds no leader, the other endpoints are asked once each before its answer is taken, at most 5 s long.
+    /// Sends one request. If it was not sent or is safe to repeat, the client tries other endpoints until `limit`. If a
+    /// node finds no leader, the client asks each other endpoint once, for at most 5 s, before it accepts that answer.
     ///
-    /// # Errors
-    /// [`ClientError`]; [`Rejection::Unknown`] where the reply to a request that must not be repeated was lost.
+    /// [`Rejection::Unknown`] means that the reply was lost, and that the request may have taken effect.
     pub async fn call(&self, call: Call, limit: Duration) -> Result<Reply, ClientError> {
         self.call_patiently(call, limit, limit).await
     }
 
     /// Works like [`Self::call`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
         let patience = Patience { until, latest: until + at_most.saturating_sub(limit) };
@@ -234,20 +225,16 @@ impl Client {
         }
     }
 
-    /// Changes something, once: the same write is sent again, to other endpoints too, whenever its reply is lost or no leader
-    /// is found, until `limit`. Others that overlap the first one of a client wait until that is answered.
+    /// Applies a change at most once. If the reply is lost or no leader is found, the client sends the same write again
+    /// until `limit`, also to other endpoints. Further changes wait until the client's first one is answered.
     ///
-    /// # Errors
-    /// [`ClientError`]; [`Rejection::Unknown`] where the time is over and it may have been applied.
+    /// [`Rejection::Unknown`] means that the time is over, and that the change may have been applied.
     pub async fn change(&self, change: Change, limit: Duration) -> Result<Reply, ClientError> {
         self.change_patiently(change, limit, limit).await
     }
 
     /// Works like [`Self::change`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all. Slow
     /// disks and thin links then delay the change without failing it.
-    ///
-    /// # Errors
-    /// As [`Self::change`].
     pub async fn change_patiently(
         &self,
         change: Change,
@@ -272,7 +259,8 @@ impl Client {
                 }
                 Ok(Err(Rejection::NoLeader { waited: _, why })) => {
                     let no_leader = Rejection::NoLeader { waited: begun.elapsed(), why };
-                    // The next node would not have time for its search, and its silence would say less.
+                    // The next node would not have time to search for a leader, and a timeout would be a less useful
+                    // error.
                     if !may_be_applied && Instant::now() + asked.elapsed() * 2 > until {
                         return Err(no_leader.into());
                     }
@@ -306,10 +294,7 @@ impl Client {
         }
     }
 
-    /// Asks for many items.
-    ///
-    /// # Errors
-    /// [`ClientError`]; refusals come from [`Items::next`].
+    /// Sends a request that is answered with a stream of items. A refusal by the node comes from [`Items::next`].
     pub async fn stream(&self, call: Call) -> Result<Items, ClientError> {
         let mut tried = Vec::new();
         for _ in 0..=self.endpoints.len() {
@@ -339,14 +324,15 @@ impl Client {
         Err(ClientError::Unreachable { tried })
     }
 
-    /// Says goodbye and waits, at most 50 ms, until that is sent. To be called before the process ends.
+    /// Closes the connection, and waits at most 50 ms until the close packet is sent. Call this before the process
+    /// ends.
     pub async fn close(&self) {
         let open = lock(&self.kept).connection.take().filter(|(_, connection)| connection.close_reason().is_none());
         let Some(endpoint) = self.socket.get() else { return };
         let sent = |connection: &Connection| connection.stats().udp_tx.datagrams;
         let before = open.map(|(_, connection)| (sent(&connection), connection));
         endpoint.close((CloseCode::Done as u32).into(), b"done");
-        // Only the goodbye itself is waited for. The endpoint would not be idle until three round-trip timeouts later.
+        // This waits only for the close packet. The endpoint would not be idle until three round-trip timeouts later.
         let Some((before, connection)) = before else { return };
         let end = Instant::now() + GOODBYE;
         tokio::task::yield_now().await;
@@ -355,7 +341,7 @@ impl Client {
         }
     }
 
-    /// Asks an endpoint that is not among those that were `asked`, and says which one.
+    /// Sends the call to an endpoint that is not in `asked`, and returns that endpoint's index with the answer.
     async fn attempt(
         &self,
         call: &Call,
@@ -420,15 +406,15 @@ impl Client {
             }
             kept.first
         };
-        // Whoever has an answer already waits less for another.
+        // A caller that already has one answer waits less for a second one.
         let limit = if asked.is_empty() { self.dial_limit } else { self.dial_limit.min(SECOND_DIAL) };
         let (index, connection) = Box::pin(self.race(first, until.min(Instant::now() + limit), asked)).await?;
         lock(&self.kept).connection = Some((index, connection.clone()));
         Ok((index, connection))
     }
 
-    /// Dials the endpoints in turn but for those that were `asked`, the next one without waiting for the end of a silent one, and
-    /// takes the first that answers.
+    /// Dials the endpoints that are not in `asked` with staggered starts, and returns the first connection that
+    /// succeeds.
     async fn race(
         &self,
         first: usize,
@@ -461,7 +447,7 @@ impl Client {
             match dialled {
                 Ok((index, Ok(connection))) => return Ok((index, connection)),
                 Ok((index, Err(why))) => tried.push((self.endpoints[index].clone(), why.to_string())),
-                // Dials are neither aborted before the race is over nor do they panic.
+                // This cannot happen, because dials do not panic and are not aborted during the race.
                 Err(_) => {}
             }
         }
@@ -497,26 +483,27 @@ fn random() -> Result<u128, ClientError> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-// A panic while one of these is held leaves nothing half done: each is a few assignments.
+// Poisoning can be ignored, because each critical section is only a few assignments.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// After so long without an answer from one endpoint the next one is dialled beside it: far more than a round trip on a LAN.
+/// If an endpoint has not answered after this time, the next one is dialled too. It is far more than a round trip on a
+/// LAN.
 const STAGGER: Duration = Duration::from_millis(150);
 /// The time to handle the packets that have already arrived.
 const READ_ANSWERS: Duration = Duration::from_millis(2);
-/// A node that found no leader has others asked after it for so long.
+/// If a node has found no leader, the client asks other nodes until this time has passed.
 const SECOND_OPINIONS: Duration = Duration::from_secs(5);
 /// If a node says within this time that it is busy, the client asks the next one.
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
-/// An endpoint has this long to answer a dial where another one has given an answer, though a poor one.
+/// The time limit for a dial if another endpoint has already given a poor answer.
 const SECOND_DIAL: Duration = Duration::from_secs(1);
 /// After this time, an attempt of a change goes on only if its node shows signs of life. A node that hangs must not eat the whole limit.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Between two attempts of a change: a leader is elected within some hundred milliseconds.
+/// The pause between two attempts of a change. An election takes a few hundred milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Most time for a goodbye: it goes out in the first of them.
+/// The longest wait for the close packet to be sent. It usually leaves within a millisecond.
 const GOODBYE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

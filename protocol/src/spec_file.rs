@@ -1,13 +1,13 @@
-//! Reading spec files, TOML or JSON, with the place of every mistake.
+//! Reads spec files in TOML or JSON, and reports the position of every mistake.
 //!
 //! ```text
-//!   text ── toml | json ──► document (every value knows its place) ── walk ──► TreeSpec ── check ──► TreeSpec
+//!   text ── toml | json ──► document (values with their positions) ── walk ──► TreeSpec ── check ──► TreeSpec
 //!                │                                                     │                    │
 //!                └─ syntax                              keys, types, words ─┘     budgets, bounds ─┘   ► SpecFileError
 //! ```
 //!
-//! Mistakes are collected, not only the first one; a file whose syntax is broken is not walked, since what follows from
-//! that would be guesses. Nothing here talks to a cluster.
+//! The reader collects all mistakes, not only the first. After a syntax error it does not read the keys, because
+//! further findings would be guesses. Nothing here talks to a cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,7 +57,7 @@ pub use task::{read_task, read_task_sources, task_path};
 #[cfg(feature = "json")]
 pub use writing::{ChangedValue, changed_values, to_json, to_toml};
 
-/// Most bytes in a spec file: a larger one is refused before it is read.
+/// The most bytes in a spec file. A larger file is refused before it is parsed.
 pub const MAX_FILE: u64 = 1 << 20;
 
 /// A spec with the content of the files that it names by their path.
@@ -75,11 +75,11 @@ pub struct SpecBundle {
 pub struct SpecSources {
     /// The spec and its small files.
     pub bundle: SpecBundle,
-    /// Its large files, folders, archives and images.
+    /// The large files, folders, archives and images of the spec.
     pub packages: Vec<LocalPackage>,
 }
 
-/// What makes one spec file serve several environments.
+/// Options that let one spec file serve several environments.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ReadOptions {
@@ -89,16 +89,16 @@ pub struct ReadOptions {
     pub variables: BTreeMap<String, String>,
 }
 
-/// What a spec may take from outside its text.
+/// The inputs of a spec beside its text.
 #[derive(Clone, Copy, Default)]
 struct Surroundings<'a> {
     /// The folder in which relative paths begin. Without one, nothing is read from the disk.
     folder: Option<&'a Path>,
-    /// These are given only by callers that can send packages.
+    /// The options. Only callers that can send packages pass them.
     options: Option<&'a ReadOptions>,
 }
 
-/// How a spec is written.
+/// The format of a spec file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// TOML 1.0.
@@ -110,7 +110,7 @@ pub enum Format {
 /// Why a spec file was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecFileError {
-    /// The name of the file does not say what it holds.
+    /// The extension of the file is neither `.toml` nor `.json`.
     #[error("{}: cannot tell the kind of this file: expected a name that ends in .toml or .json", .0.display())]
     UnknownKind(PathBuf),
     /// The file could not be read.
@@ -118,40 +118,40 @@ pub enum SpecFileError {
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// There is such a name, but it is a folder, a device or the like.
+    /// The path names a folder, a device or a pipe.
     #[error("{}: is not a file{}", .0.display(), instead_of_file(.0))]
     NotAFile(PathBuf),
     /// The file is too large.
     #[error("{file_name}: larger than {MAX_FILE} bytes, the most that a spec may have; split it into several trees")]
     TooLarge {
-        /// The name as given.
+        /// The name of the file, as the caller gave it.
         file_name: String,
     },
-    /// The file is no text.
+    /// The file is not UTF-8.
     #[error("{file_name}:{line}:{column}: not UTF-8: save the file as UTF-8 text")]
     NotUtf8 {
-        /// The name as given.
+        /// The name of the file, as the caller gave it.
         file_name: String,
         /// The line of the first bad byte, from 1.
         line: usize,
-        /// Its column, from 1, in characters.
+        /// The column of that byte, from 1, in characters.
         column: usize,
     },
     /// The spec has mistakes.
     #[error("{}", Listed(.file_name, .mistakes))]
     Mistakes {
-        /// The name as given.
+        /// The name of the file, as the caller gave it.
         file_name: String,
-        /// Every mistake, in the order of the file; at least one, and not more than 500.
+        /// The 1 to 500 mistakes, in the order of the file.
         mistakes: Vec<Mistake>,
     },
 }
 
 impl SpecFileError {
-    /// The mistakes in the spec, in the order of the file. Empty where the file could not even be read as text.
+    /// The mistakes in the spec, in the order of the file. The list is empty if the file could not be read as text.
     pub fn mistakes(&self) -> &[Mistake] {
         match self {
             Self::Mistakes { mistakes, .. } => mistakes,
@@ -161,7 +161,7 @@ impl SpecFileError {
 }
 
 impl Format {
-    /// The format that the extension of a file says: `.toml` or `.json`, in any case; `None` for any other.
+    /// The format for the extension `.toml` or `.json`, in upper or lower case. It is `None` for any other extension.
     pub fn of(file: &Path) -> Option<Self> {
         match file.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "toml" => Some(Self::Toml),
@@ -172,33 +172,21 @@ impl Format {
 }
 
 /// Reads the spec of a tree from a file, whose extension says its format.
-///
-/// # Errors
-/// Every kind of [`SpecFileError`]; for a spec with mistakes, all of them.
 pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
     read_bundle(path).map(|bundle| bundle.spec)
 }
 
 /// Does the same as [`read`], and keeps the content of the files that the spec names.
-///
-/// # Errors
-/// The same as for [`read`].
 pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
     read_file(path, None).map(|sources| sources.bundle)
 }
 
 /// Does the same as [`read_bundle`], and also takes large files, archives and images.
-///
-/// # Errors
-/// The same as for [`read`].
 pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     read_file(path, Some(options))
 }
 
 /// Does the same as [`read_sources`] for a stream. Relative paths begin in `folder`.
-///
-/// # Errors
-/// The same as for [`read_from`].
 pub fn read_sources_from(
     file_name: &str,
     source: impl Read,
@@ -210,7 +198,7 @@ pub fn read_sources_from(
 
 fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, SpecFileError> {
     let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
-    // Asked before it is opened: to open a pipe would wait for its other end.
+    // This comes before the file is opened, because opening a pipe would block until it has a writer.
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(SpecFileError::NotAFile(path.to_owned()));
@@ -221,17 +209,11 @@ fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, 
 }
 
 /// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
-///
-/// # Errors
-/// The stream cannot be read, is too large or is not UTF-8, or the spec has mistakes.
 pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> Result<TreeSpec, SpecFileError> {
     read_bundle_from(file_name, format, source, None).map(|bundle| bundle.spec)
 }
 
 /// Does the same as [`read_from`]. With a `folder`, in which relative paths begin, the spec may name local files.
-///
-/// # Errors
-/// The same as for [`read_from`].
 pub fn read_bundle_from(
     file_name: &str,
     format: Option<Format>,
@@ -262,10 +244,7 @@ fn read_stream(
     parse_sources(file_name, format.unwrap_or(guess), text, around)
 }
 
-/// Reads the spec of a tree from a text. `file_name` is what mistakes call it: `-` or `standard input`, say.
-///
-/// # Errors
-/// [`SpecFileError::TooLarge`] and [`SpecFileError::Mistakes`].
+/// Reads the spec of a tree from a text. Error messages call the text `file_name`, such as `-` or `standard input`.
 pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, SpecFileError> {
     parse_sources(file_name, format, text, Surroundings::default()).map(|sources| sources.bundle.spec)
 }

@@ -1,4 +1,18 @@
 //! The shared types and the codec. This folder imports nothing from the other three.
+//!
+//! Its modules form layers without cycles. A module imports only from lower layers, or from modules that stand before
+//! it in its own layer.
+//!
+//! | Layer | Modules |
+//! | --- | --- |
+//! | 5. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
+//! | 4. Requests and answers | `message` |
+//! | 3. Their contents | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `trouble`, `session`, `view`, `deploy` |
+//! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
+//! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
+//!
+//! Some items are defined in a lower module than their released path suggests. For example, `job::JobSpec` is defined
+//! in `spec::job`, and `job` exports it again. Such submodules are `pub(crate)`, so that they add no public path.
 
 pub mod added;
 pub mod backup;

@@ -1,8 +1,8 @@
-//! What a worker and its node say to each other: one JSON object a line, over the Unix socket in `$PANDO_SOCKET`. See
-//! `docs/workers.md`.
+//! The worker protocol and its Rust library. A worker and its node exchange one JSON object per line, over the Unix
+//! socket in `$PANDO_SOCKET`. See `docs/workers.md`.
 //!
 //! ```text
-//!   node ── message, stop, error ──► worker        one connection a run; the worker connects
+//!   node ── message, stop, error ──► worker        each run of the worker opens one connection
 //!        ◄── ready, started, progress, done, failed, returned ──
 //! ```
 //!
@@ -34,13 +34,14 @@ pub use words::{Delivery, FromWorker, Message, MessageDetails, ToWorker};
 use crate::types::mail::MAX_PAYLOAD;
 use crate::types::mail::effects::{MAX_EFFECTS, MAX_STATE};
 
-/// Most bytes of a line from a worker: the largest effects, in which JSON escapes every byte, and room for the other fields.
+/// The most bytes in a line from a worker. The largest effects fit with the other fields, even if JSON escapes every
+/// byte.
 pub const MAX_LINE: usize = MAX_EFFECTS * 6 + (64 << 10);
-/// Most bytes of a line to a worker: text of control characters alone grows by six in JSON.
+/// The most bytes in a line to a worker. A text of control characters grows sixfold in JSON.
 pub const MAX_LINE_TO_WORKER: usize = (MAX_PAYLOAD + MAX_STATE) * 6 + (256 << 10);
-/// Lines that a worker may send one after the other that cannot be taken.
+/// The most invalid lines that a worker may send in a row.
 pub const NONSENSE_IN_A_ROW: u32 = 10;
-/// Lines that a worker may send altogether that cannot be taken.
+/// The most invalid lines that a worker may send in one run.
 pub const NONSENSE_IN_A_RUN: u32 = 100;
-/// How long a worker may take from its start to its `ready`, where its spec says no other measure of being ready.
+/// The time from a worker's start to its `ready` line, unless its spec has another readiness check.
 pub const READY_WITHIN: Duration = Duration::from_secs(10);

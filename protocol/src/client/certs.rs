@@ -1,7 +1,7 @@
-//! A cluster's own CA, and the certificates it makes: what `pando certs` and `pando dev` call.
+//! A cluster's own CA and the certificates that it issues, for `pando certs` and `pando dev`.
 //!
-//! A CA is valid for ten years, a certificate for one unless told otherwise: short enough that a leaked key ends, long enough
-//! that renewing is a yearly errand (`pando certs renew`). All begin a day in the past, so that a clock that is behind does no
+//! A CA is valid for ten years, and a certificate for one year by default. That limits the harm of a leaked key, and
+//! needs `pando certs renew` only once a year. All validity begins a day in the past, so that a slow clock does no
 //! harm.
 
 use std::path::{Path, PathBuf};
@@ -22,11 +22,11 @@ use super::node_file::NodeFile;
 use crate::client::replace::FileReplacement;
 use crate::types::ids::NodeName;
 
-/// The file of the CA's private key, beside its `ca.pem`. Whoever has it can become any node.
+/// The file of the CA's private key, beside its `ca.pem`. Anyone with this key can impersonate any node.
 pub const CA_KEY_FILE: &str = "ca.key";
 /// How long a CA is valid.
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How long a certificate is valid, unless told otherwise.
+/// How long a certificate is valid by default.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A cluster's CA.
@@ -38,12 +38,12 @@ pub struct Authority {
     validity: Duration,
 }
 
-/// What asking for a certificate did.
+/// The result of [`Authority::issue`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Issued {
-    /// It was made, or made anew because the former one had expired or was incomplete.
+    /// A new certificate was made, because the folder had none, or an expired or incomplete one.
     Made,
-    /// A valid one of the same name, role and CA was there, and was left alone.
+    /// The folder already had a valid certificate with the same name, role and CA, which is unchanged.
     AlreadyThere,
 }
 
@@ -59,9 +59,9 @@ pub enum CertsError {
         .there.display(), .missing.display()
     )]
     HalfAnAuthority {
-        /// The file that is there.
+        /// The file that exists.
         there: PathBuf,
-        /// The file that is not.
+        /// The file that is missing.
         missing: PathBuf,
     },
     /// The folder holds no CA.
@@ -75,7 +75,7 @@ pub enum CertsError {
     OtherCluster {
         /// The CA's file.
         file: PathBuf,
-        /// The cluster in it.
+        /// The cluster that the CA belongs to.
         found: String,
         /// The cluster that was asked for.
         asked: String,
@@ -88,7 +88,7 @@ pub enum CertsError {
         /// The certificate's file.
         certificate: PathBuf,
     },
-    /// A file of the CA holds something else than it should.
+    /// A file of the CA does not have the expected content.
     #[error(
         "{} holds no {expected} in PEM, and it cannot be made again: restore it from a copy; or remove {} and {} to \
          make a new CA, which needs new certificates for every node and admin, and a restart of every node",
@@ -97,14 +97,14 @@ pub enum CertsError {
     DamagedAuthority {
         /// The file.
         file: PathBuf,
-        /// What it should hold.
+        /// The content that was expected.
         expected: &'static str,
         /// The CA's certificate file.
         certificate: PathBuf,
         /// The CA's key file.
         key: PathBuf,
     },
-    /// The folder holds what another CA made.
+    /// The folder holds a certificate from another CA.
     #[error(
         "{} holds a certificate of another CA: remove the folder if that cluster is gone, or choose another folder",
         .0.display()
@@ -115,12 +115,12 @@ pub enum CertsError {
     OtherHolder {
         /// The folder.
         folder: PathBuf,
-        /// Whose certificate is there.
+        /// The holder of the existing certificate.
         found: PeerName,
-        /// Whose was asked for.
+        /// The holder that was requested.
         asked: PeerName,
     },
-    /// A file that is there cannot be used.
+    /// An existing file cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// A file cannot be written.
@@ -128,7 +128,7 @@ pub enum CertsError {
     Unwritable {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The certificate could not be made.
@@ -137,10 +137,8 @@ pub enum CertsError {
 }
 
 impl Authority {
-    /// The CA of `cluster` in a folder (`ca.pem`, `ca.key`), made there if neither file is.
-    ///
-    /// # Errors
-    /// [`CertsError`]: a folder that holds another cluster's CA, or half of one, is left as it is.
+    /// Loads the CA of `cluster` from `ca.pem` and `ca.key` in a folder, or creates it if neither file exists. If the
+    /// folder has another cluster's CA or only one of the files, this fails and changes nothing.
     pub fn create_or_load(folder: &Path, cluster: &str) -> Result<Self, CertsError> {
         check_label(cluster)?;
         let (certificate, key) = (folder.join(CA_FILE), folder.join(CA_KEY_FILE));
@@ -157,10 +155,7 @@ impl Authority {
         }
     }
 
-    /// The CA in a folder, of whichever cluster it is.
-    ///
-    /// # Errors
-    /// [`CertsError`]: there is none, or half of one.
+    /// Loads the CA in a folder, whichever cluster it belongs to.
     pub fn open(folder: &Path) -> Result<Self, CertsError> {
         let (certificate, key) = (folder.join(CA_FILE), folder.join(CA_KEY_FILE));
         match (certificate.exists(), key.exists()) {
@@ -173,22 +168,20 @@ impl Authority {
         Self::load(&certificate, &key, &cluster.ok_or_else(|| CertsError::NoAuthority(folder.to_owned()))?)
     }
 
-    /// Another validity than [`CERTIFICATE_VALIDITY`] for what it makes from now on.
+    /// Sets the validity of the certificates that are issued from now on. The default is [`CERTIFICATE_VALIDITY`].
     pub fn with_validity(mut self, validity: Duration) -> Self {
         self.validity = validity;
         self
     }
 
-    /// The cluster whose CA it is.
+    /// The name of the CA's cluster.
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// Makes a certificate for `name` in a folder: `ca.pem`, `cert.pem`, `key.pem` (readable by its owner only). May be
-    /// repeated: a valid one is left alone, an expired or incomplete one is made anew.
-    ///
-    /// # Errors
-    /// [`CertsError`]: what another CA or for another holder was made is refused and left alone.
+    /// Issues a certificate for `name`, and writes `ca.pem`, `cert.pem` and `key.pem` into a folder. Only the owner can
+    /// read the key. A valid certificate in the folder stays, and an expired or incomplete one is replaced. A
+    /// certificate of another CA or holder is an error, and stays too.
     pub fn issue(&self, name: &NodeName, role: Role, folder: &Path) -> Result<Issued, CertsError> {
         check_label(name.as_str())?;
         let holder = PeerName { name: name.clone(), role, cluster: self.cluster.clone() };
@@ -199,29 +192,24 @@ impl Authority {
         Ok(Issued::Made)
     }
 
-    /// Whose certificate lies in a folder, expired or not.
-    ///
-    /// # Errors
-    /// [`CertsError`]: there is none, or this CA did not make it.
+    /// The holder of the certificate in a folder, even if it has expired. Fails if this CA did not issue it.
     pub fn holder(&self, folder: &Path) -> Result<PeerName, CertsError> {
         if identity::read_certificate(&folder.join(CA_FILE))? != self.certificate {
             return Err(CertsError::OtherAuthority(folder.to_owned()));
         }
         let file = folder.join(CERTIFICATE_FILE);
         let own = identity::read_certificate(&file)?;
-        // Whoever may write there could else leave a certificate of his own making with a name that he would like to have.
+        // Otherwise anyone who can write to the folder could forge a certificate with any name, and have it renewed.
         identity::verify(&self.certificate, &own, folder, identity::end_of(&own))?;
         let names = || IdentityError::Nameless { file, names: identity::dns_names(&own) };
         Ok(PeerName::from_certificates(std::slice::from_ref(&own)).map_err(|_| names())?)
     }
 
-    /// Makes a new key and a new certificate, valid from now, for whoever holds the one in a folder. May be repeated, also
-    /// after it was cut off half-way. The files keep their owners and permissions.
+    /// Issues a new key and certificate for the holder of the certificate in a folder. This is safe to repeat, even
+    /// after an interruption. The files keep their owners and permissions.
     ///
-    /// The key is renewed too, so that one that leaked ends with its certificate.
-    ///
-    /// # Errors
-    /// [`CertsError`], as for [`Self::holder`]; what is there is left alone then.
+    /// The key is replaced too, so that a leaked key expires with its certificate. If [`Self::holder`] fails, nothing
+    /// changes.
     pub fn renew(&self, folder: &Path) -> Result<PeerName, CertsError> {
         let holder = self.holder(folder)?;
         self.make(&holder, folder)?;
@@ -229,9 +217,6 @@ impl Authority {
     }
 
     /// Makes a new key and certificate for a node, and writes neither to disk.
-    ///
-    /// # Errors
-    /// The name does not fit into a certificate.
     pub fn node_file(&self, node: &NodeName, settings: Vec<(String, String)>) -> Result<NodeFile, CertsError> {
         check_label(node.as_str())?;
         let (key, holder) = (new_key()?, self.node(node));
@@ -239,10 +224,8 @@ impl Authority {
         Ok(NodeFile { settings, authority: self.pem.clone(), certificate, key: key.serialize_pem() })
     }
 
-    /// Makes a new certificate in PEM for the key in `shown`, which is the present certificate of `node` in DER.
-    ///
-    /// # Errors
-    /// This CA has not made `shown`, or not for that node.
+    /// Issues a new certificate in PEM for the key in `shown`, which is the present certificate of `node` in DER. Fails
+    /// unless this CA issued `shown` for that node.
     pub fn extend(&self, node: &NodeName, shown: &[u8]) -> Result<String, CertsError> {
         let (shown, origin, asked) = (CertificateDer::from(shown), Path::new(node.as_str()), self.node(node));
         identity::verify(&self.certificate, &shown, origin, identity::end_of(&shown))?;
@@ -273,7 +256,8 @@ impl Authority {
         let params = authority_params(cluster)?;
         let certificate = params.self_signed(&key)?;
         create_folder(folder)?;
-        // The key first: with it alone the next run says which file is missing, and nothing was signed yet.
+        // The key is written first. After a crash, the next run then names the missing file, and nothing has been
+        // signed yet.
         write_aside(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
         write_aside(&folder.join(CA_FILE), &certificate.pem(), 0o644)?;
         let (der, pem) = (certificate.der().clone(), certificate.pem());
@@ -327,7 +311,7 @@ impl Authority {
 struct PublicKey(Vec<u8>, &'static SignatureAlgorithm);
 
 impl PublicKey {
-    /// Pando has made keys on two curves. The point is the end of the key's description.
+    /// Extracts the key. Pando has used two curves, and the point is at the end of the SubjectPublicKeyInfo.
     fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let described = EndEntityCert::try_from(certificate).ok()?.subject_public_key_info();
         [(65, &PKCS_ECDSA_P256_SHA256), (97, &PKCS_ECDSA_P384_SHA384)].into_iter().find_map(|(length, algorithm)| {
@@ -350,7 +334,7 @@ impl PublicKeyData for PublicKey {
 fn authority_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(vec![authority_name(cluster)])?;
     params.distinguished_name = subject(&format!("pando CA of {cluster}"));
-    // No CA below it: it signs holders, and a stolen certificate can sign nobody.
+    // The CA signs only end certificates, so a stolen certificate cannot sign others.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = (SystemTime::now() - BACKDATED).into();
@@ -410,8 +394,8 @@ fn create_folder(folder: &Path) -> Result<(), CertsError> {
     fs::create_dir_all(folder).map_err(|source| CertsError::Unwritable { file: folder.to_owned(), source })
 }
 
-/// Written beside its place, synced and renamed, so that a reader or a crash never meets half a file. `mode` is for a new file;
-/// one that is there keeps its owner and permissions, so that whoever could read it before still can.
+/// Replaces a file atomically, so that a reader or a crash never finds half of it. `mode` is for a new file. An
+/// existing file keeps its owner and permissions, so that the same users can still read it.
 fn write_aside(file: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
     let replacement = FileReplacement::of(file).through(file.with_extension("new")).keeping_access(mode);
     replacement.write(text.as_bytes()).map_err(|source| CertsError::Unwritable { file: file.to_owned(), source })

@@ -23,13 +23,13 @@ pub enum ClientError {
     Protocol {
         /// The node's endpoint.
         endpoint: String,
-        /// Why.
+        /// Why the answer cannot be read.
         why: String,
     },
     /// The certificates cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The endpoints given are none, or no client can be made on this machine.
+    /// The list of endpoints is invalid, or this machine cannot run a client.
     #[error("{0}")]
     Unusable(String),
     /// No reply to a read came in time.
@@ -38,14 +38,15 @@ pub enum ClientError {
          another node"
     )]
     TimedOut {
-        /// Who was asked.
+        /// The endpoint that was asked.
         endpoint: String,
-        /// The time it was given.
+        /// The time limit of the call.
         limit: Duration,
     },
 }
 
-/// Where each endpoint answered and only the certificates do not belong together, the endpoints are not what to look at.
+/// If every endpoint answered but the certificates did not match, the advice is about the identity instead of the
+/// endpoints.
 fn advice(tried: &[(String, String)]) -> &'static str {
     if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_of_certificates(why)) {
         "use a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its \

@@ -1,4 +1,4 @@
-//! Frames on byte streams: pieces come in, whole bodies come out.
+//! Reads and writes length-prefixed frames on QUIC streams.
 
 mod parts;
 mod progress;
@@ -18,20 +18,20 @@ use super::quic::{describe, speaks_previous_version};
 use crate::types::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
 use crate::types::message::Channel;
 
-/// Most bytes taken from a stream at once: what a reader may hold beyond one frame.
+/// The most bytes that are read from a stream at once. A reader buffers at most this much beyond one frame.
 const CHUNK: usize = 64 << 10;
 
-/// Values that wait to be written go together up to so many bytes: a datagram takes them at least (RFC 9000, section 14), and wakes who
-/// reads them once.
+/// Queued values are written together up to this many bytes. Every datagram can carry that much (RFC 9000, section 14),
+/// so the reader wakes only once.
 pub const SENT_TOGETHER: usize = 1_200;
 
 /// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The bytes are no frame, or no value of the expected type.
+    /// The bytes are not a frame, or not a value of the expected type.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The stream ended where more had to come.
+    /// The stream ended although more data was expected.
     #[error("the stream ended in the middle")]
     Ended,
     /// The stream or its connection is gone.
@@ -75,22 +75,20 @@ impl From<FrameError> for io::Error {
     }
 }
 
-/// Pieces of a stream on their way to frames. Pure: fed by whoever reads.
+/// Splits the bytes of a stream into frames. It does no I/O, so the caller pushes what it has read.
 #[derive(Debug, Default)]
 pub struct FrameBuffer {
     bytes: BytesMut,
 }
 
 impl FrameBuffer {
-    /// Adds what was read.
+    /// Appends bytes from the stream.
     pub fn push(&mut self, piece: &[u8]) {
         self.bytes.extend_from_slice(piece);
     }
 
-    /// Takes the body of the next frame; `None` until it is whole.
-    ///
-    /// # Errors
-    /// [`CodecError::TooLarge`] as soon as the length says so, before more is kept.
+    /// Takes the body of the next frame, or returns `None` if that is not complete yet. An oversized frame is refused
+    /// as soon as its length has arrived.
     pub fn take(&mut self) -> Result<Option<Bytes>, CodecError> {
         let Some(length) = self.bytes.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let length = codec::frame_length(*length)?;
@@ -101,7 +99,7 @@ impl FrameBuffer {
         Ok(Some(self.bytes.split_to(length).freeze()))
     }
 
-    /// Whether nothing is kept: a stream may end here.
+    /// Whether the buffer is empty, so that the stream may end here.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -111,7 +109,7 @@ impl FrameBuffer {
     }
 }
 
-/// Reads frames from a QUIC stream. Cancel-safe: what came of a frame is kept until the rest is asked for.
+/// Reads frames from a QUIC stream. It is cancel-safe, because it keeps a partial frame for the next call.
 #[derive(Debug)]
 pub struct FrameReader {
     stream: RecvStream,
@@ -120,33 +118,24 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// A reader of a stream from its present place on.
+    /// A reader that begins at the current position of the stream.
     pub fn new(stream: RecvStream) -> Self {
         Self { stream, buffer: FrameBuffer::default(), silence: None }
     }
 
-    /// The next value; `None` where the stream was finished between frames. Waits as long as the connection lives: put it
-    /// under a deadline.
-    ///
-    /// # Errors
-    /// [`FrameError`]; after one the reader is of no more use.
+    /// The next value, or `None` if the stream was finished between two frames. This waits as long as the connection
+    /// lives, so put it under a deadline. After an error, the reader cannot be used again.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         let Some(body) = self.next_body().await? else { return Ok(None) };
         Ok(Some(codec::decode::<T, FRAME_LIMIT>(&body)?))
     }
 
-    /// The next value, which must come.
-    ///
-    /// # Errors
-    /// [`FrameError::Ended`] where the stream was finished instead; else as [`Self::next`].
+    /// Works like [`Self::next`], but the end of the stream is the error [`FrameError::Ended`].
     pub async fn expect<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
         self.next().await?.ok_or(FrameError::Ended)
     }
 
-    /// The next body, not decoded; `None` where the stream was finished between frames.
-    ///
-    /// # Errors
-    /// As [`Self::next`].
+    /// The next body without decoding it, or `None` if the stream was finished between two frames.
     pub async fn next_body(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(body) = self.buffer.take()? {
@@ -159,9 +148,6 @@ impl FrameReader {
     }
 
     /// The length of the next frame, which stays unread.
-    ///
-    /// # Errors
-    /// As [`Self::expect`].
     pub async fn next_length(&mut self) -> Result<usize, FrameError> {
         loop {
             if let Some(length) = self.buffer.bytes.first_chunk::<LENGTH_BYTES>() {
@@ -174,18 +160,12 @@ impl FrameReader {
     }
 
     /// The next bytes as they have arrived, whatever frames they belong to. It is `None` at the end of the stream.
-    ///
-    /// # Errors
-    /// [`FrameError::Lost`].
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, FrameError> {
         let has_more = !self.buffer.is_empty() || self.fill().await?;
         Ok(has_more.then(|| self.buffer.bytes.split().freeze()))
     }
 
     /// Reads the stream to its end and keeps nothing.
-    ///
-    /// # Errors
-    /// [`FrameError::Lost`].
     pub async fn discard(&mut self) -> Result<(), FrameError> {
         self.buffer = FrameBuffer::default();
         while self.next_piece().await?.is_some() {}
@@ -193,9 +173,6 @@ impl FrameReader {
     }
 
     /// The channel byte with which a stream begins.
-    ///
-    /// # Errors
-    /// [`FrameError::UnknownChannel`], or as [`Self::next`].
     pub async fn channel(&mut self) -> Result<Channel, FrameError> {
         loop {
             if let Some(byte) = self.buffer.take_byte() {
@@ -223,7 +200,8 @@ impl FrameReader {
     }
 }
 
-/// Writes frames to a QUIC stream. Not cancel-safe: a write that was given up leaves half a frame, so drop the writer then.
+/// Writes frames to a QUIC stream. It is not cancel-safe: a cancelled write leaves half a frame, so drop the writer
+/// then.
 #[derive(Debug)]
 pub struct FrameWriter {
     stream: SendStream,
@@ -233,7 +211,7 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// A writer to a stream from its present place on.
+    /// A writer that begins at the current position of the stream.
     pub fn new(stream: SendStream) -> Self {
         Self { stream, is_for_version_1: false, connection: None }
     }
@@ -248,18 +226,12 @@ impl FrameWriter {
         self.is_for_version_1
     }
 
-    /// Writes one value. Waits while the other side takes nothing: put it under a deadline.
-    ///
-    /// # Errors
-    /// [`FrameError`].
+    /// Writes one value. This waits while the other side does not read, so put it under a deadline.
     pub async fn send(&mut self, value: &impl Serialize) -> Result<(), FrameError> {
         self.send_frames(&codec::frame(value)?).await
     }
 
     /// Writes several values in one piece, each as a frame of its own.
-    ///
-    /// # Errors
-    /// [`FrameError`].
     pub async fn send_all(&mut self, values: &[impl Serialize]) -> Result<(), FrameError> {
         let mut frames = Vec::new();
         for value in values {
@@ -268,43 +240,37 @@ impl FrameWriter {
         self.send_frames(&frames).await
     }
 
-    /// Writes whole frames that are encoded already.
-    ///
-    /// # Errors
-    /// [`FrameError::Lost`], or [`CodecError::TooNew`] before anything is written.
+    /// Writes whole frames that are encoded already. If they hold a demand that the other side is too old for, this
+    /// fails with [`CodecError::TooNew`] before it writes anything.
     pub async fn send_frames(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         let frames = if self.is_for_version_1 { Cow::Owned(to_version_1(frames)?) } else { Cow::Borrowed(frames) };
         self.send_unchanged(&frames).await
     }
 
     /// Writes frames as they are, even if the other side cannot read them. Log entries must be the same on every node.
-    ///
-    /// # Errors
-    /// [`FrameError::Lost`].
     pub async fn send_unchanged(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         Ok(self.stream.write_all(frames).await?)
     }
 
-    /// Lets what is written here go before or behind what other streams of the connection have, as the channel's rank says.
+    /// Gives the stream the send priority of this channel.
     pub fn rank(&self, channel: Channel) {
-        // It fails only where the stream was finished or reset before.
+        // This fails only if the stream was already finished or reset.
         let _ = self.stream.set_priority(channel.rank());
     }
 
-    /// Says that nothing more comes. What was written still arrives as long as the connection lives.
+    /// Ends the stream. The written data still arrives as long as the connection lives.
     pub fn finish(&mut self) {
-        // It fails only where it was finished or reset before.
+        // This fails only if the stream was already finished or reset.
         let _ = self.stream.finish();
     }
 
-    /// Resolves when the other side no longer reads: it took everything after [`Self::finish`], stopped the stream, or is
-    /// gone.
+    /// Resolves when the other side has received everything after [`Self::finish`], has stopped the stream, or is gone.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let stopped = self.stream.stopped();
         async move { drop(stopped.await) }
     }
 
-    /// Gives the stream up: the other side's reader fails instead of taking a half for the whole.
+    /// Resets the stream. The other side then gets an error, and cannot mistake partial data for a complete answer.
     pub fn abandon(&mut self) {
         let _ = self.stream.reset(VarInt::from_u32(1));
     }
@@ -327,9 +293,6 @@ fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
 }
 
 /// Opens a stream for a channel. Waits silently while the other side allows no more streams: put it under a deadline.
-///
-/// # Errors
-/// [`FrameError::Lost`] where the connection is gone.
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
     let (mut send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     send.write_all(&[channel as u8]).await?;
@@ -338,11 +301,8 @@ pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(F
     Ok((writer, FrameReader::new(receive)))
 }
 
-/// Asks one question on a stream of its own, to which nothing is added. The channel goes with it in one piece: a datagram less, and one
-/// less for the other side to wake for. Waits as [`open`] does.
-///
-/// # Errors
-/// [`FrameError`].
+/// Sends one request on a new stream, and finishes that stream. The channel byte goes in the same write, which saves a
+/// datagram and a wakeup of the other side. This may wait like [`open`].
 pub async fn ask(
     connection: &quinn::Connection,
     channel: Channel,

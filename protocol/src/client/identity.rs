@@ -1,11 +1,11 @@
-//! Who a process is, by its certificate: a name, a role, and the cluster whose CA signed it.
+//! The identity of a process. Its certificate gives it a name and a role in the cluster whose CA signed it.
 //!
 //! ```text
 //!   ca.pem cert.pem key.pem ──► IdentityFiles ──► Identity ──► TLS configurations      certificate of a peer ──► PeerName
 //! ```
 //!
-//! A certificate names its holder as `<name>.<role>.<cluster>.pando`; the certificate of a node also carries
-//! `node.<cluster>.pando`, which is what a client dials that knows no more than an address.
+//! A certificate names its holder as `<name>.<role>.<cluster>.pando`. The certificate of a node also carries
+//! `node.<cluster>.pando`, which a client verifies if it knows only an address.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,11 +33,11 @@ pub(super) const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerName {
-    /// Its name: that of a node, or of whoever administers.
+    /// The name of the node, person or program.
     pub name: NodeName,
-    /// What it may do.
+    /// The role of the holder.
     pub role: Role,
-    /// The cluster it belongs to.
+    /// The cluster to which the holder belongs.
     pub cluster: String,
 }
 
@@ -47,37 +47,31 @@ pub enum NamelessPeer {
     /// There is no certificate.
     #[error("the peer showed no certificate")]
     NoCertificate,
-    /// The certificate is none of ours.
+    /// The certificate has no name in Pando's form. These are the names that it has.
     #[error("the peer's certificate names {0:?}, expected <name>.<role>.<cluster>.pando")]
     NoName(Vec<String>),
 }
 
 impl PeerName {
     /// The peer of a connection, from the certificate that was verified when it was made.
-    ///
-    /// # Errors
-    /// [`NamelessPeer`] where the certificate carries no name that this version reads.
     pub fn of(connection: &quinn::Connection) -> Result<Self, NamelessPeer> {
         let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
         Self::from_certificates(shown.as_deref().map(Vec::as_slice).unwrap_or_default())
     }
 
-    /// The holder of a chain of certificates, its own first.
-    ///
-    /// # Errors
-    /// [`NamelessPeer`] where the first one carries no name that this version reads.
+    /// The holder of the first certificate in a chain.
     pub fn from_certificates(chain: &[CertificateDer<'_>]) -> Result<Self, NamelessPeer> {
         let own = chain.first().ok_or(NamelessPeer::NoCertificate)?;
         let names = dns_names(own);
         names.iter().find_map(|name| Self::parse(name)).ok_or(NamelessPeer::NoName(names))
     }
 
-    /// Its name in certificates.
+    /// The DNS name of the holder in certificates.
     pub fn dns_name(&self) -> String {
         format!("{}.{}.{}.pando", self.name, self.role, self.cluster)
     }
 
-    /// Its name, if it is a node.
+    /// The name of the holder, if it is a node.
     pub fn node(&self) -> Option<&NodeName> {
         (self.role == Role::Node).then_some(&self.name)
     }
@@ -98,12 +92,12 @@ impl fmt::Display for PeerName {
     }
 }
 
-/// The name that every node of `cluster` carries beside its own: for dialling an address without knowing whose it is.
+/// The DNS name that all nodes of `cluster` share. A client verifies it if it does not know which node has an address.
 pub fn any_node(cluster: &str) -> String {
     format!("node.{cluster}.pando")
 }
 
-/// Who this process is. Cheap to clone.
+/// The certificate and key of this process. It is cheap to clone.
 #[derive(Clone)]
 pub struct Identity(Arc<Parts>);
 
@@ -113,12 +107,12 @@ struct Parts {
     certificate: CertificateDer<'static>,
     valid_until: SystemTime,
     configurations: Configurations,
-    /// Makes further secrets out of the private key; see [`Identity::derive`].
+    /// The HMAC key with which [`Identity::derive`] derives secrets from the private key.
     derivation: hmac::Key,
 }
 
-/// What lies in an identity's folder, unchecked: to see whether it has changed since. It holds the private key, so it has no
-/// text.
+/// The unchecked contents of an identity's folder. Comparing two values shows whether the files have changed. It holds
+/// the private key, so it does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IdentityFiles {
     folder: PathBuf,
@@ -129,9 +123,6 @@ pub struct IdentityFiles {
 
 impl IdentityFiles {
     /// Reads `ca.pem`, `cert.pem` and `key.pem` from a folder.
-    ///
-    /// # Errors
-    /// [`IdentityError::Missing`] and [`IdentityError::Unreadable`].
     pub fn read(folder: &Path) -> Result<Self, IdentityError> {
         Ok(Self {
             folder: folder.to_owned(),
@@ -160,29 +151,29 @@ impl IdentityFiles {
 /// Why an identity cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A file is not there.
+    /// A file does not exist.
     #[error("there is no {}: `pando certs` makes certificates; or name another folder of certificates", .0.display())]
     Missing(PathBuf),
-    /// A file is there and cannot be read.
+    /// A file exists, but cannot be read.
     #[error("{} cannot be read: check who owns it and that this user may read it", .file.display())]
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// A file holds something else than it should.
+    /// A file does not have the expected content.
     #[error("{} holds no {expected} in PEM: make it again with `pando certs`", .file.display())]
     NotPem {
         /// The file.
         file: PathBuf,
-        /// What it should hold.
+        /// The content that was expected.
         expected: &'static str,
     },
-    /// The certificate's time is over.
+    /// The certificate has expired.
     #[error("the certificate in {} has expired: `pando certs renew` makes a new one", .0.display())]
     Expired(PathBuf),
-    /// The certificate's time has not begun.
+    /// The certificate is not valid yet.
     #[error("the certificate in {} is not valid yet: check the clock of this machine", .0.display())]
     NotYetValid(PathBuf),
     /// Another CA made the certificate.
@@ -216,32 +207,26 @@ pub enum IdentityError {
     Nameless {
         /// The certificate's file.
         file: PathBuf,
-        /// The names in it.
+        /// The DNS names in the certificate.
         names: Vec<String>,
     },
-    /// TLS cannot work with it.
+    /// The TLS library refuses the files.
     #[error("the certificates in {} cannot be used: {why}", .folder.display())]
     Unusable {
         /// The folder.
         folder: PathBuf,
-        /// Why.
+        /// The error of the TLS library.
         why: String,
     },
 }
 
 impl Identity {
     /// Reads `ca.pem`, `cert.pem` and `key.pem` from a folder and checks that they belong together and are valid now.
-    ///
-    /// # Errors
-    /// [`IdentityError`], which names the file and what to do.
     pub fn load(folder: &Path) -> Result<Self, IdentityError> {
         Self::from_files(&IdentityFiles::read(folder)?)
     }
 
-    /// The same from files that were read before.
-    ///
-    /// # Errors
-    /// [`IdentityError`], which names the file and what to do.
+    /// Works like [`Self::load`] for files that were already read.
     pub fn from_files(files: &IdentityFiles) -> Result<Self, IdentityError> {
         let folder = files.folder.as_path();
         let file = |name: &str| folder.join(name);
@@ -262,7 +247,7 @@ impl Identity {
         Ok(Self(Arc::new(Parts { own, authority, certificate, valid_until, configurations, derivation })))
     }
 
-    /// Who this is.
+    /// The holder of the certificate.
     pub fn own(&self) -> &PeerName {
         &self.0.own
     }
@@ -282,7 +267,7 @@ impl Identity {
         &self.0.own.cluster
     }
 
-    /// When the certificate's time is over, by the wall clock.
+    /// When the certificate expires, by the wall clock.
     pub fn valid_until(&self) -> SystemTime {
         self.0.valid_until
     }
@@ -292,22 +277,22 @@ impl Identity {
         &self.0.certificate
     }
 
-    /// Whether the same CA made both.
+    /// Whether the same CA issued both identities.
     pub fn has_the_authority_of(&self, other: &Self) -> bool {
         self.0.authority == other.0.authority
     }
 
-    /// The name in the certificate of the node `name` of the same cluster: dialling by it verifies who answers.
+    /// The DNS name of the node `name` in the same cluster. Dialling with it verifies that this node answers.
     pub fn server_name(&self, name: &NodeName) -> String {
         PeerName { name: name.clone(), role: Role::Node, cluster: self.cluster().to_owned() }.dns_name()
     }
 
-    /// The certificate of the CA that signed it.
+    /// The certificate of the CA.
     pub(super) fn authority(&self) -> &CertificateDer<'static> {
         &self.0.authority
     }
 
-    /// A secret of its own for each `purpose`, the same in every process that has this private key.
+    /// Derives a secret for `purpose`. Every process with this private key gets the same one.
     pub(super) fn derive(&self, purpose: &str) -> [u8; 32] {
         let tag = hmac::sign(&self.0.derivation, purpose.as_bytes());
         tag.as_ref().try_into().expect("a tag of HMAC-SHA-256 has 32 bytes")
@@ -324,7 +309,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The DNS names in a certificate; none where it is no certificate.
+/// The DNS names in a certificate. The list is empty if the certificate cannot be parsed.
 pub(super) fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     EndEntityCert::try_from(certificate)
         .map(|parsed| parsed.valid_dns_names().map(str::to_owned).collect())
@@ -353,10 +338,10 @@ fn not_pem(file: &Path, expected: &'static str, _: &pem::Error) -> IdentityError
     IdentityError::NotPem { file: file.to_owned(), expected }
 }
 
-/// When a certificate's time is over; the epoch where it is no certificate.
+/// When a certificate expires. It is the Unix epoch if the certificate cannot be parsed.
 pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
     let Ok(parsed) = EndEntityCert::try_from(certificate) else { return UNIX_EPOCH };
-    // webpki tells the end of a certificate only where it refuses it for that, and it looks at the time before anything else.
+    // webpki reveals the expiry only in the error for an expired certificate, and it checks the time first.
     let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     let algorithms = webpki::ALL_VERIFICATION_ALGS;
     match parsed.verify_for_usage(algorithms, &[], &[], never, KeyUsage::client_auth(), None, None) {
@@ -368,7 +353,7 @@ pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
 /// When the first certificate of a chain was made, in milliseconds since the Unix epoch. It is 0 if that is unknown.
 pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
     let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else { return 0 };
-    // Like the end, webpki tells the beginning only in a refusal.
+    // webpki also reveals the start of the validity only in an error.
     let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
     match parsed.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, &[], &[], epoch, KeyUsage::client_auth(), None, None) {
         Err(webpki::Error::CertNotValidYet { not_before, .. }) => (not_before.as_secs() + BACKDATED.as_secs()) * 1000,
@@ -382,7 +367,8 @@ pub fn peer_made_at(connection: &quinn::Connection) -> u64 {
     shown.map_or(0, |chain| made_at(&chain))
 }
 
-/// Checks that an authority made a certificate, and that it is valid at `at`. The folder is where both lie, for the error.
+/// Checks that `authority` issued `certificate`, and that the certificate is valid at `at`. Errors name `folder` as
+/// their location.
 pub(super) fn verify(
     authority: &CertificateDer<'_>,
     certificate: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! One request, many items.
+//! The answer to a request that returns a stream of items.
 
 use quinn::Connection;
 
@@ -12,16 +12,16 @@ pub struct Items {
     pub(super) reader: FrameReader,
     pub(super) endpoint: String,
     pub(super) over: bool,
-    // The last handle of a connection closes it.
+    // Keeps the connection open, because dropping its last handle closes it.
     pub(super) _connection: Connection,
 }
 
 impl Items {
-    /// The next item; `None` where the node is done. Waits while there is nothing to tell, which for a stream that follows may
-    /// be for ever; a node that falls silent is noticed by the connection. Cancel-safe.
+    /// The next item, or `None` at the end of the stream. A stream that follows new items may wait without limit, but
+    /// the connection detects a silent node. This is cancel-safe.
     ///
-    /// # Errors
-    /// [`ClientError::Refused`] where the node gave up, [`ClientError::Unreachable`] where it went away.
+    /// [`ClientError::Refused`] means that the node ended the stream with an error, and [`ClientError::Unreachable`]
+    /// that the connection was lost.
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
         if self.over {
             return Ok(None);

@@ -20,10 +20,8 @@ pub struct NodeFile {
 }
 
 impl NodeFile {
-    /// Reads the text of a file. People may have added settings, comments and empty lines.
-    ///
-    /// # Errors
-    /// A sentence that names the wrong line, and never quotes it.
+    /// Reads the text of a file. People may have added settings, comments and empty lines. An error names the wrong
+    /// line, but never quotes it.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (mut settings, mut blocks, mut is_in_block) = (Vec::new(), Vec::<String>::new(), false);
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {

@@ -1,8 +1,8 @@
-//! Under which id and number a change is sent, so that a retry applies once.
+//! Gives each change a client id and a sequence number, so that a retry applies once.
 //!
-//! The cluster takes up a client with its number 1, and answers *too late to tell* to a higher one of a client that it does not
-//! know: it may have known and forgotten it. So the first change of a client goes alone, since others might overtake it; one that
-//! was not taken up begins again under another id; and so does one that was silent for long.
+//! The cluster registers a client when its write number 1 arrives. It answers a higher number from an unknown client
+//! with *too late to tell*, because it may have forgotten that client. So the first change goes alone, and others
+//! cannot overtake it. If that change fails, or if the client was idle for long, the client starts again with a new id.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,10 +15,10 @@ use super::ClientError;
 use crate::types::ids::ClientId;
 use crate::types::message::{Change, Write};
 
-/// A client that changed nothing for so long takes another id: the cluster forgets one after ten minutes of its own time.
+/// A client that was idle for this long takes a new id. The cluster forgets a client after ten minutes of cluster time.
 const SILENCE: Duration = Duration::from_secs(300);
 
-/// What numbers the changes of a client.
+/// Assigns sequence numbers to the changes of a client.
 #[derive(Debug)]
 pub(super) struct Numbering(Mutex<Numbers>);
 
@@ -31,25 +31,25 @@ struct Numbers {
     used: Instant,
 }
 
-/// What the cluster knows of the id.
+/// Whether the cluster knows the client id.
 #[derive(Debug)]
 enum Standing {
-    /// Nothing.
+    /// The cluster has not confirmed any change with this id.
     New,
-    /// Its first change is under way. It ends when the sender at the other end is gone.
+    /// The first change is in progress. The channel closes when it ends.
     Introduced(watch::Receiver<()>),
-    /// That there is such a client.
+    /// The cluster knows the id.
     Known,
 }
 
-/// The number of a change: it counts as unanswered until this is dropped.
+/// The sequence number of one change. The change counts as unanswered until this is dropped.
 #[derive(Debug)]
 pub(super) struct Numbered<'n> {
     numbering: &'n Numbering,
     client: ClientId,
     sequence: u64,
     lowest_unanswered: u64,
-    /// For the first one: whoever waits for it sees the end of this.
+    /// Only the first change has this. Dropping it wakes the changes that wait.
     first: Option<watch::Sender<()>>,
     is_known: bool,
 }
@@ -61,19 +61,20 @@ impl Numbering {
         Self(Mutex::new(Numbers { id, standing, last: 0, unanswered, used: Instant::now() }))
     }
 
-    /// The next number; waits while the first change is under way. `draw` gives another id where one is needed.
+    /// The next sequence number. This waits while the first change is in progress. `draw` returns a new id if one is
+    /// needed.
     pub(super) async fn next(&self, draw: impl Fn() -> Result<u128, ClientError>) -> Numbered<'_> {
         loop {
             let mut first = match self.begin(&draw) {
                 Ok(numbered) => return numbered,
                 Err(first) => first,
             };
-            // Nothing is ever sent: this ends with the sender.
+            // Nothing is ever sent on this channel, so the loop ends when the sender is dropped.
             while first.changed().await.is_ok() {}
         }
     }
 
-    /// The next number, or what to wait for before there is one.
+    /// The next sequence number, or the channel to wait on while the first change is in progress.
     fn begin(&self, draw: impl Fn() -> Result<u128, ClientError>) -> Result<Numbered<'_>, watch::Receiver<()>> {
         let mut numbers = self.lock();
         if let Standing::Introduced(first) = &numbers.standing {
@@ -112,7 +113,7 @@ impl Numbered<'_> {
         Write { client: *client, sequence: *sequence, lowest_unanswered: *lowest_unanswered, change, by: None }
     }
 
-    /// The cluster answered that the change is made: it knows the client.
+    /// Records that the change was applied, so the cluster knows the client.
     pub(super) fn is_known(&mut self) {
         self.is_known = true;
     }

@@ -52,10 +52,8 @@ pub struct PageResponse {
 }
 
 impl PageRequest {
-    /// Reads an HTTP request. `body` is `None` if it could not be read within [`MAX_FORM`] bytes.
-    ///
-    /// # Errors
-    /// The response to a request that is not for a page, is too large, or is a form from another site.
+    /// Reads an HTTP request. `body` is `None` if it could not be read within [`MAX_FORM`] bytes. The error is the
+    /// response to a request that is not for a page, is too large, or is a form from another site.
     pub fn from_http(head: &Parts, body: Option<&[u8]>) -> Result<Self, PageResponse> {
         let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
         let page = match path.strip_prefix("/ui/") {

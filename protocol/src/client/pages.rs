@@ -19,10 +19,8 @@ const PAGE_LIMIT: Duration = Duration::from_secs(10);
 const ACTION_LIMIT: Duration = Duration::from_secs(300);
 
 impl Client {
-    /// Fetches a page or submits a form. A form is sent only once.
-    ///
-    /// # Errors
-    /// No voter answers. [`Rejection::Unknown`] means that the response to a form was lost.
+    /// Fetches a page or submits a form. A form is sent only once, and [`Rejection::Unknown`] means that its response
+    /// was lost.
     pub async fn page(&self, request: &PageRequest) -> Result<PageResponse, ClientError> {
         if request.form.is_none() {
             return Ok(self.read_page(request).await?.1);

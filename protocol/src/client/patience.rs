@@ -1,4 +1,4 @@
-//! Decides how long a client waits for one answer. A node that works on the request is not left for another one.
+//! Decides how long a client waits for one answer. The client stays with a node that still works on the request.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use super::frames::{self, Traffic};
 use crate::types::message::{Answer, Call, Channel, Freshness, Query};
 
-/// The time between two looks at an overdue request. The node also has this long to show that it is alive.
+/// The time between two checks of an overdue request. The node also has this long to show that it is alive.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// The limits of one attempt.

@@ -1,4 +1,4 @@
-//! Sends many messages to one mailbox, in order: what gathers while one request is under way makes the next one.
+//! Sends many messages to one mailbox, in order. The messages that arrive during one request form the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::types::ids::Path;
 use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage, Sent};
 use crate::types::message::{Change, Changed, MailChanged, Reply};
 
-/// Messages that may wait for a request beyond those in one; more wait in those who send.
+/// The capacity of the queue before the next request. If it is full, `submit` waits.
 const WAITING: usize = MAX_BATCH;
 
 /// Feeds one mailbox. Cheap to clone; messages of all clones keep the order in which they were submitted.
@@ -19,16 +19,16 @@ pub struct Producer {
     queue: mpsc::Sender<Waiting>,
 }
 
-/// A message was taken in: a majority has it on disk.
+/// Confirms that a message is on the disks of a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
-    /// Its number in the mailbox.
+    /// The number of the message in the mailbox.
     pub number: u64,
-    /// Whether it was known already by its id, and was not sent again.
+    /// Whether the mailbox already knew the id, so that the message was not sent again.
     pub known: bool,
 }
 
-/// What will come of a message that was submitted.
+/// The future outcome of a submitted message.
 #[derive(Debug)]
 pub struct Pending(oneshot::Receiver<Result<Receipt, Arc<ClientError>>>);
 
@@ -39,29 +39,27 @@ struct Waiting {
 }
 
 impl Producer {
-    /// A producer for the mailbox at `to`. Each request is repeated until `limit` as [`Client::change`] does it, so that every
-    /// message is taken in once. It ends with its last clone, once what was submitted is answered.
+    /// A producer for the mailbox at `to`. It repeats each request until `limit`, like [`Client::change`], so every
+    /// message is accepted once. Its task ends after the last clone is dropped and all submitted messages are answered.
     ///
-    /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn new(client: Arc<Client>, to: Path, limit: Duration) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING);
         tokio::spawn(run(client, to, limit, waiting));
         Self { queue }
     }
 
-    /// Sends a message and waits until it is durable.
-    ///
-    /// # Errors
-    /// [`ClientError`]: of the request that carried it, which was refused or failed as a whole.
+    /// Sends a message and waits until it is durable. If its request fails, all messages in that request get the same
+    /// error.
     pub async fn send(&self, message: NewMessage) -> Result<Receipt, Arc<ClientError>> {
         self.submit(message).await.outcome().await
     }
 
-    /// Submits a message, and returns what will come of it. Waits while [`MAX_BATCH`] others wait.
+    /// Queues a message, and returns a handle for its outcome. This waits while [`MAX_BATCH`] other messages are
+    /// queued.
     pub async fn submit(&self, message: NewMessage) -> Pending {
         let (reply, pending) = oneshot::channel();
-        // Its task ends after all its senders.
+        // The send cannot fail while the runtime lives, because the task outlives all senders.
         _ = self.queue.send(Waiting { message, reply }).await;
         Pending(pending)
     }
@@ -69,9 +67,6 @@ impl Producer {
 
 impl Pending {
     /// Waits until the message is durable.
-    ///
-    /// # Errors
-    /// As [`Producer::send`].
     pub async fn outcome(self) -> Result<Receipt, Arc<ClientError>> {
         self.0.await.unwrap_or_else(|_| {
             Err(Arc::new(ClientError::Unusable(
@@ -100,7 +95,7 @@ async fn run(client: Arc<Client>, to: Path, limit: Duration, mut queue: mpsc::Re
     }
 }
 
-/// How many of them go into one request.
+/// The number of waiting messages that go into the next request.
 fn fits(waiting: &[Waiting]) -> usize {
     let mut bytes = 0;
     let within = waiting.iter().take_while(|one| {
@@ -116,7 +111,7 @@ async fn send(client: &Client, to: &Path, limit: Duration, batch: Vec<Waiting>) 
     match client.change(change, limit).await {
         Ok(Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. })) => {
             for (reply, receipt) in replies.into_iter().zip(receipts(sent)) {
-                // Whoever submitted it may not care any more.
+                // The caller may have dropped its `Pending`.
                 _ = reply.send(Ok(receipt));
             }
         }

@@ -1,4 +1,4 @@
-//! QUIC as Pando speaks it: endpoints, their tuning, dialling, and what a lost connection means in words.
+//! Pando's use of QUIC: endpoints, their timeouts, dialling, and descriptions of lost connections.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -27,23 +27,23 @@ mod socket;
 pub use purpose::Purpose;
 pub use queueing::acknowledged_packets;
 
-/// The times of a network and what its cards can do.
+/// The timeouts and the offload setting for one kind of network.
 #[derive(Debug, Clone)]
 pub struct Tuning {
-    /// A connection that hears nothing for so long is over; the shorter one of both sides counts.
+    /// A connection ends if it receives nothing for this long. The shorter value of the two sides applies.
     pub idle: Duration,
-    /// Silence after which a sign of life is sent.
+    /// The idle time after which a keep-alive packet is sent.
     pub keep_alive: Duration,
-    /// The round trip to believe in before the first is measured: it sets how fast a lost first packet is sent again.
+    /// The assumed round-trip time before the first measurement. It sets how soon a lost first packet is sent again.
     pub initial_rtt: Duration,
-    /// Time for one dial, over all addresses of a name.
+    /// The time limit of one dial, over all addresses of a name.
     pub dial: Duration,
-    /// Whether the kernel may cut packets out of large buffers. Some cards and containers get it wrong.
+    /// Whether the kernel may split large buffers into packets. Some network cards and containers do that wrongly.
     pub segmentation_offload: bool,
 }
 
 impl Tuning {
-    /// Machines in one room.
+    /// The settings for machines in one local network.
     pub fn lan() -> Self {
         Self {
             idle: Duration::from_secs(2),
@@ -54,7 +54,7 @@ impl Tuning {
         }
     }
 
-    /// Machines far apart: round trips up to 800 ms.
+    /// The settings for distant machines, with round trips of up to 800 ms.
     pub fn wan() -> Self {
         Self {
             idle: Duration::from_secs(10),
@@ -65,7 +65,8 @@ impl Tuning {
         }
     }
 
-    /// A client that does not know how far its cluster is: patient itself, while the node's shorter times still count.
+    /// The settings for a client, which does not know how far away its cluster is. Its timeouts are long, but a node's
+    /// shorter idle timeout still applies.
     pub fn client() -> Self {
         Self {
             idle: Duration::from_secs(10),
@@ -78,7 +79,7 @@ impl Tuning {
 
     fn transport(&self, search: PacketSearch, stream_window: u32) -> TransportConfig {
         let mut config = TransportConfig::default();
-        // Only a time beyond 2^62 ms is refused, and no profile comes near; then the idle time-out is off.
+        // The conversion fails only above 2^62 ms, which would turn the idle timeout off. No profile comes near that.
         config.max_idle_timeout(self.idle.try_into().ok());
         config.keep_alive_interval(Some(self.keep_alive));
         config.initial_rtt(self.initial_rtt);
@@ -105,27 +106,25 @@ impl Tuning {
 /// How a connection finds the largest packet that it can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PacketSearch {
-    /// It halves the range about nine times. If the large probes arrive, they cost more than the handshake.
+    /// A binary search with about nine probes. If the large probes arrive, they cost more than the handshake.
     Full,
-    /// It tries [`LARGEST_PACKET`], and otherwise keeps [`SMALLEST_PACKET`].
+    /// One probe of [`LARGEST_PACKET`]. If it is lost, the connection keeps [`SMALLEST_PACKET`].
     Brief,
 }
 
-/// An endpoint, and the socket buffers that the kernel granted it (as the kernel counts, which includes its own bookkeeping).
+/// An endpoint, and the sizes of the socket buffers that the kernel granted. The sizes include the kernel's own
+/// overhead.
 #[derive(Debug)]
 pub struct Bound {
-    /// It accepts (if bound by [`bind`]) and dials.
+    /// The endpoint. It can dial, and it also accepts connections if [`bind`] made it.
     pub endpoint: Endpoint,
-    /// Bytes; [`BUFFER_ASKED`] were asked for.
+    /// The size of the send buffer in bytes. The requested size is [`BUFFER_ASKED`].
     pub send_buffer: usize,
-    /// Bytes; [`BUFFER_ASKED`] were asked for.
+    /// The size of the receive buffer in bytes. The requested size is [`BUFFER_ASKED`].
     pub receive_buffer: usize,
 }
 
 /// Binds an endpoint that accepts connections at `address` and dials from it. Call it within a tokio runtime.
-///
-/// # Errors
-/// What the kernel says, such as an address in use.
 pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Result<Bound> {
     bind_with(
         identity,
@@ -137,11 +136,8 @@ pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Re
 }
 
 /// Binds an endpoint that only dials. Call it within a tokio runtime.
-///
-/// # Errors
-/// What the kernel says.
 pub fn bind_dialler(identity: &Identity, tuning: &Tuning) -> io::Result<Bound> {
-    // Where a machine has no IPv6 at all, the first one fails.
+    // The IPv6 socket fails on a machine without IPv6.
     let socket = socket((Ipv6Addr::UNSPECIFIED, 0).into()).or_else(|_| socket((Ipv4Addr::UNSPECIFIED, 0).into()))?;
     bind_with(identity, socket, None, EndpointConfig::default(), tuning)
 }
@@ -160,13 +156,14 @@ fn bind_with(
     Ok(Bound { endpoint, send_buffer, receive_buffer })
 }
 
-/// Shows this identity to whoever connects from now on. Connections that are there stay as they are, and so do the reset keys
-/// that were made of the identity with which the endpoint was bound.
+/// Uses this identity for incoming connections from now on. Existing connections are unchanged, and so are the reset
+/// keys, which come from the identity with which the endpoint was bound.
 pub fn accept_as(endpoint: &Endpoint, identity: &Identity, tuning: &Tuning) {
     endpoint.set_server_config(Some(server_config(PacketSearch::Full, identity, tuning)));
 }
 
-/// Shows this identity to whoever is dialled from now on with this handle of the endpoint; other handles have their own.
+/// Uses this identity for the connections that this handle of the endpoint dials from now on. Other handles are
+/// unchanged.
 pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     dial_with(Purpose::Requests, PacketSearch::Brief, endpoint, identity, tuning);
 }
@@ -190,9 +187,6 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
 }
 
 /// Begins the handshake with a caller, with the settings that suit its purpose and its address.
-///
-/// # Errors
-/// The first packet of the caller is refused.
 pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
     let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
     let purpose = Purpose::of(&incoming);
@@ -209,9 +203,9 @@ fn server_config(search: PacketSearch, identity: &Identity, tuning: &Tuning) -> 
     server
 }
 
-/// An endpoint that recognises connections to a former process with the same key, and resets them at the first packet (RFC
-/// 9000, section 10.3). Without that a peer would believe in them until they are idle for too long, and a new leader could not
-/// reach a node that was just started again.
+/// The configuration of an endpoint that recognizes connections to an earlier process with the same key, and resets
+/// them at their first packet (RFC 9000, section 10.3). Otherwise a peer would keep such a connection until its idle
+/// timeout, and a new leader could not reach a node that has just restarted.
 fn recognised(identity: &Identity) -> EndpointConfig {
     let resets = hmac::Key::new(hmac::HMAC_SHA256, &identity.derive("pando: QUIC stateless resets"));
     let [a, b, c, d, e, f, g, h, ..] = identity.derive("pando: QUIC connection ids");
@@ -225,7 +219,7 @@ fn recognised(identity: &Identity) -> EndpointConfig {
 fn socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
-        // So that names with addresses of either kind can be dialled from one socket.
+        // A dual-stack socket can dial both IPv4 and IPv6 addresses.
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
@@ -235,21 +229,21 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Why nobody was reached at an address.
+/// Why a dial has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// The text is no `host:port`, or the name is not known.
+    /// The text is not `host:port`, or the host name is unknown.
     #[error("{address} cannot be resolved: {why}")]
     Unresolved {
-        /// What was dialled.
+        /// The address that was dialled.
         address: String,
-        /// Why.
+        /// The error of the resolver.
         why: String,
     },
     /// Nobody answered in time.
     #[error("no answer within {0:.1?}")]
     Silent(Duration),
-    /// Somebody answered and it came to nothing.
+    /// The connection could not be made, for example because the handshake failed.
     #[error("{0}")]
     Failed(String),
 }
@@ -267,9 +261,6 @@ impl From<DialError> for io::Error {
 
 /// Dials `host:port`, resolved now, and verifies that the certificate there carries `server_name`. The addresses of the host
 /// are tried side by side.
-///
-/// # Errors
-/// No address has answered in time, or each has refused.
 pub async fn dial(
     endpoint: &Endpoint,
     address: &str,
@@ -283,7 +274,7 @@ pub async fn dial(
         .map_err(|_| unresolved(format!("no answer within {limit:.1?}")))?
         .map_err(|e| unresolved(e.to_string()))?
         .collect();
-    // A refusal says more than the silence of another address, so it is kept.
+    // A refusal is a more useful error than the timeout of another address, so it is remembered.
     let refusal = OnceLock::new();
     let attempt = |peer| {
         let refusal = &refusal;
@@ -300,13 +291,13 @@ pub async fn dial(
     }
 }
 
-/// Why this side closes a connection, as a code for programs; the reason beside it is for people.
+/// The code with which this side closes a connection. Programs read the code, and people read the reason beside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum CloseCode {
-    /// All is said.
+    /// The connection is no longer needed.
     Done = 0,
-    /// The certificate does not belong here.
+    /// The peer is not accepted, for example because of its certificate.
     Unwelcome = 1,
     /// This process is stopping.
     Stopping = 2,
@@ -317,7 +308,7 @@ pub fn close(connection: &Connection, code: CloseCode, reason: &str) {
     connection.close(VarInt::from_u32(code as u32), reason.as_bytes());
 }
 
-/// What the end of a connection means, and what to do where a person can.
+/// Describes why a connection ended, with advice if the user can do something.
 pub fn describe(lost: &ConnectionError) -> String {
     match lost {
         ConnectionError::TransportError(error) => match alert(u64::from(error.code)) {
@@ -340,9 +331,9 @@ pub fn describe(lost: &ConnectionError) -> String {
     }
 }
 
-/// What is said of a peer whose CA is not ours.
+/// The description of a peer whose certificate comes from another CA.
 const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours";
-/// What is said of a peer that takes us for a stranger.
+/// The description of a peer that refuses our certificate.
 const REFUSED: &str = "the other side refuses the certificate shown";
 
 /// Whether a text from [`describe`] is about certificates of different CAs. The node is then up, and the caller has the
@@ -354,7 +345,8 @@ pub(super) fn is_of_certificates(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(REFUSED)
 }
 
-/// Whether the connection ended because one side did not accept the other: then no request on it was looked at.
+/// Whether the connection ended because one side did not accept the other. In that case, no request on it was
+/// processed.
 pub fn is_refusal(lost: &ConnectionError) -> bool {
     match lost {
         ConnectionError::TransportError(error) => alert(u64::from(error.code)).is_some(),
@@ -364,8 +356,8 @@ pub fn is_refusal(lost: &ConnectionError) -> bool {
     }
 }
 
-/// Why a peer is refused that shook hands as another version of the protocol; `None` where it speaks ours. To be asked of each
-/// connection that was accepted, before anything on it is read.
+/// The refusal for a peer that negotiated an unsupported protocol version, or `None` if this build speaks its version.
+/// Call this for each accepted connection before you read from it.
 pub fn other_version(connection: &Connection) -> Option<String> {
     let agreed = agreed_version(connection)?;
     (!tls::is_our_protocol(Some(&agreed))).then(|| tls::versions_meet(&String::from_utf8_lossy(&agreed)))
@@ -380,36 +372,37 @@ fn agreed_version(connection: &Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// QUIC carries the alerts of TLS as 256 and the alert.
+/// Extracts the TLS alert from a QUIC error code, which is 256 plus the alert.
 fn alert(code: u64) -> Option<u64> {
     (0x100..0x200).contains(&code).then(|| code - 0x100)
 }
 
-/// Most bytes of a packet, where the path carries it: networks of data centres and the machine itself do, and fewer packets cost less.
-/// Quinn hands ten of them at most to the kernel at once, which takes no more than 64 KiB.
+/// The most bytes in a packet, if the path supports that. Loopback and data centre networks do, and fewer packets cost
+/// less. Quinn passes up to ten packets to the kernel at once, and the kernel takes at most 64 KiB.
 const LARGEST_PACKET: u16 = 6_500;
 /// Every path carries packets of this size (RFC 9000, section 14).
 const SMALLEST_PACKET: u16 = 1_200;
 
-/// Bytes that may be under way before the other side has answered: ten of the largest packets. RFC 9002 (section 7.2) has 14,720 bytes at
-/// most, and quinn 12,000, which is one large packet: a connection that had little to say would send that, and wait for an answer that
-/// the other side puts off by 25 ms. On a long way quinn spreads them over a round trip.
+/// The initial congestion window, which holds ten of the largest packets. RFC 9002 (section 7.2) allows 14,720 bytes,
+/// and quinn uses 12,000, which holds only one large packet. A mostly idle connection would send that packet, and then
+/// wait 25 ms for the delayed acknowledgement. On a long path, quinn paces the packets over a round trip.
 const INITIAL_WINDOW: u64 = 10 * LARGEST_PACKET as u64;
 
-/// Bytes of socket buffer to ask for, each way: the kernel's usual 208 KiB overflow in bursts of appends.
+/// The requested size of each socket buffer. The kernel's usual 208 KiB overflow during bursts of Raft appends.
 pub const BUFFER_ASKED: usize = 4 << 20;
 
-/// A reset answers a packet with a smaller one, so it amplifies nothing; peers with several connections each need one for each.
+/// The shortest time between two stateless resets. It can be short, because a reset is smaller than the packet that it
+/// answers. A peer with several connections needs a reset for each.
 const SHORTEST_BETWEEN_RESETS: Duration = Duration::from_millis(1);
 /// Streams that one peer may have open at once; further ones wait at the peer.
 const MAX_STREAMS: u32 = 1024;
 /// Callers that may wait to be accepted. The node limits the handshakes that follow.
 const MAX_INCOMING: usize = 256;
-/// Bytes under way on one stream: two frames of the largest size.
+/// The receive window of one stream, which holds two frames of the largest size.
 const STREAM_WINDOW: u32 = 8 << 20;
-/// The same for [`Purpose::Bulk`].
+/// The receive window of one stream for [`Purpose::Bulk`].
 const BULK_WINDOW: u32 = 256 << 10;
-/// Bytes under way on one connection, each way.
+/// The send and receive window of one connection.
 const CONNECTION_WINDOW: u32 = 32 << 20;
 /// The TLS alert `no_application_protocol`.
 const NO_COMMON_PROTOCOL: u64 = 120;

@@ -33,19 +33,13 @@ impl FileReplacement {
         }
     }
 
-    /// Replaces the file. This blocks the calling thread.
-    ///
-    /// # Errors
-    /// The disk refuses a step. The file then has its old or its new content.
+    /// Replaces the file. This blocks the calling thread. After an error, the file has its old or its new content.
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         self.write_timed(bytes, || (), || ())
     }
 
     /// Works like [`Self::write`], and lets the caller time the steps. It calls `begin_sync` before each sync and
     /// `begin` before each other step, and drops the result when the step has ended.
-    ///
-    /// # Errors
-    /// The disk refuses a step.
     pub fn write_timed<T>(&self, bytes: &[u8], begin: impl Fn() -> T, begin_sync: impl Fn() -> T) -> io::Result<()> {
         let sync = |file: File| during(begin_sync(), || file.sync_all());
         during(begin(), || self.write_temporary(bytes))
@@ -57,7 +51,7 @@ impl FileReplacement {
     }
 
     fn write_temporary(&self, bytes: &[u8]) -> io::Result<File> {
-        // A crash may have left one behind, with other permissions.
+        // A crash may have left a temporary file behind, with other permissions.
         match fs::remove_file(&self.temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -55,7 +55,7 @@ fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
 /// What a node does with one request: answers, or (`None`) drops the connection.
 type Rule = dyn Fn(Call) -> Option<Vec<Vec<u8>>> + Send + Sync;
 
-/// A node that knows nothing but one rule.
+/// A fake node that answers every request by one rule.
 struct FakeNode {
     address: String,
     accepting: JoinHandle<()>,
@@ -111,7 +111,7 @@ fn client(folder: &Path, endpoints: &[&str]) -> Client {
     Client::new(identity, endpoints.iter().map(|e| (*e).to_owned()).collect()).unwrap()
 }
 
-/// An address at which nobody answers, held so that nobody will.
+/// An address at which nobody answers. The socket keeps the port reserved.
 fn silent() -> (std::net::UdpSocket, String) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
@@ -346,7 +346,7 @@ async fn an_admin_cannot_stand_in_for_a_node() {
     accepting.abort();
 }
 
-/// Both ends of one stream between two nodes, the far one's name, and what keeps it open.
+/// Both ends of one stream between two nodes, the name of the dialling node, and the handles that keep the stream open.
 async fn stream_pair(
     folder: &Path,
 ) -> (FrameWriter, FrameReader, PeerName, (Endpoint, Endpoint, Connection, Connection)) {
@@ -424,7 +424,7 @@ async fn endpoints_without_a_port_are_refused() {
     }
 }
 
-/// A message whose number in the mailbox is to be its text.
+/// A message whose payload is the number that the fake mailbox gives it.
 fn message(number: u64) -> Change {
     let payload = Payload::from(number.to_string().into_bytes());
     let messages = vec![NewMessage { id: None, headers: Default::default(), payload }];
@@ -450,8 +450,8 @@ fn taken_in(write: &Write) -> Result<Changed, Rejection> {
 /// The number of a message that the mailbox refuses.
 const REFUSED: u64 = 7;
 
-/// Sends ten messages at the same time after a first one, to a node that takes several in one request or, an older one, does not.
-/// Returns how many came in each request.
+/// Sends one message, and then ten at the same time. The node accepts batches only if `takes_several` is set. Returns
+/// the number of writes in each request.
 async fn ten_at_once(takes_several: bool) -> Vec<usize> {
     let folder = TempDir::new().unwrap();
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();

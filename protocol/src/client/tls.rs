@@ -1,4 +1,5 @@
-//! TLS as Pando speaks it: 1.3 only, both sides with certificates of the cluster's CA, the protocol's version in ALPN.
+//! Pando's use of TLS: version 1.3 only, certificates of the cluster's CA on both sides, and the protocol version in
+//! ALPN.
 //!
 //! The cryptography is named here and never taken from a process-wide default, which another library could have set.
 
@@ -16,7 +17,7 @@ use rustls::{AlertDescription, ClientConfig, NamedGroup, RootCertStore, ServerCo
 use super::identity::Identity;
 use crate::types::message::{SPOKEN, versions_to_answer};
 
-/// Everything that an identity's files are needed for, made once when it is loaded.
+/// The TLS and QUIC configurations of an identity. They are built once, when the identity is loaded.
 pub(super) struct Configurations {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -24,23 +25,24 @@ pub(super) struct Configurations {
     pub(super) quic_server: Arc<QuicServerConfig>,
 }
 
-/// TLS over TCP for whoever dials.
+/// The configuration for dialling with TLS over TCP.
 pub fn client(identity: &Identity) -> Arc<ClientConfig> {
     identity.configurations().client.clone()
 }
 
-/// TLS over TCP for whoever listens.
+/// The configuration for accepting TLS over TCP.
 pub fn server(identity: &Identity) -> Arc<ServerConfig> {
     identity.configurations().server.clone()
 }
 
-/// Whether both sides agreed on a version that this build speaks. TLS over TCP lets a peer pass that names none, and whoever accepts
-/// QUIC agrees to others too: see [`versions_to_answer`].
+/// Whether the handshake agreed on a version that this build speaks. A successful handshake does not prove that: TLS
+/// over TCP accepts a peer without ALPN, and QUIC accepts the foreign versions in [`versions_to_answer`].
 pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
     agreed.is_some_and(|agreed| SPOKEN.contains(&agreed))
 }
 
-/// Which versions of the protocol met where one connected and this process accepted, and what to do; for both sides.
+/// The error text for a peer that connected with the protocol version `theirs`. It names both sides' versions, and
+/// suits both sides.
 pub fn versions_meet(theirs: &str) -> String {
     let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!(
@@ -49,13 +51,13 @@ pub fn versions_meet(theirs: &str) -> String {
     )
 }
 
-/// That the other side speaks another version, where a handshake told no more, and what to do.
+/// The error text for a handshake that failed because of the protocol version, without revealing the peer's version.
 pub fn another_version() -> String {
     let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!("the other side speaks another version of the protocol than {ours}: run the same version of pando on both")
 }
 
-/// What a failed handshake over TCP means, in words where it is about versions.
+/// Replaces the error of a TCP handshake with [`another_version`] if the protocol versions did not match.
 pub fn in_words(error: io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|source| source.downcast_ref::<rustls::Error>());
     let about_versions =

@@ -1,12 +1,13 @@
-//! Messages that several callers send at the same time travel together: what gathers while requests are under way makes the next one.
+//! Batches the messages that several callers send at the same time. The writes that arrive while requests are in
+//! progress form the next request.
 //!
 //! ```text
-//!   a turn is free ──► lets others come ──► takes all that wait along ──► Call::Writes ──► to each its own answer
-//!   none is        ──► waits: for its answer, or for the turn that another one passes on
+//!   a permit is free ──► yield ──► take the waiting writes ──► Call::Writes ──► pass each caller its answer
+//!   no permit is free ──► wait for the answer, or for a permit that another caller releases
 //! ```
 //!
-//! Each write keeps its own number, so nothing changes for the cluster; a request costs far more than a message. What is no message
-//! never waits here: supervision does not queue behind mail.
+//! Each write keeps its own sequence number, so the cluster treats it as before. Batching pays because a request costs
+//! far more than a message. Other changes never wait here, so supervision does not queue behind mail.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,28 +24,28 @@ use crate::types::message::{Answer, Call, Reply, Write};
 use crate::types::operation::Operation;
 use crate::types::rejection::Rejection;
 
-/// Requests with messages that are under way at once: while the cluster writes one, the next one is on its way.
+/// The number of batches in progress at once. While the cluster writes one batch, the next one is in transit.
 const TURNS: usize = 2;
-/// Most writes in one request: neither their paths nor a reason for each that is refused come near the bound of a frame.
+/// The most writes in one request. Their paths and their refusals then stay far below the size limit of a frame.
 const WRITES: usize = 1_024;
 
-/// What waits for a request. A handle.
+/// A shared handle to the writes that wait for a batch.
 #[derive(Debug, Clone)]
 pub(super) struct WriteBatcher(Arc<BatcherState>);
 
 #[derive(Debug)]
 struct BatcherState {
     queue: Mutex<Queue>,
-    /// Whether a node answered that it takes one write at a time: an older one.
+    /// Set once an older node has refused a batch. From then on, writes are sent one at a time.
     singly: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Queue {
-    /// Only while no turn is free, or somebody gathers.
+    /// The waiting writes. There are some only while no permit is free, or a caller is collecting a batch.
     waiting: VecDeque<WaitingWrite>,
     free: usize,
-    /// Whether somebody has a turn and has not taken along yet what waits.
+    /// Whether a caller holds a permit and has not taken the waiting writes yet.
     gathers: bool,
 }
 
@@ -54,16 +55,16 @@ struct WaitingWrite {
     reply: oneshot::Sender<BatchNotice>,
 }
 
-/// What is told to whoever waits.
+/// The notification for a caller that waits.
 #[derive(Debug)]
 enum BatchNotice {
-    /// Another one's request carried the write, and this became of it.
+    /// Another caller's batch included the write, and this is its result.
     Answered(Result<Answer, AttemptFailure>),
-    /// The next request is its own, with what waits.
+    /// The caller must send the next batch itself.
     Turn(SendPermit),
 }
 
-/// The right to send one request. Dropped, it goes to who waits longest.
+/// The right to send one batch. If it is dropped, it goes to the caller that has waited longest.
 #[derive(Debug)]
 struct SendPermit {
     outbox: WriteBatcher,
@@ -78,7 +79,7 @@ impl Default for WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// A turn where one is free, or else a place among those who wait.
+    /// Returns a permit if one is free, and otherwise queues the write.
     fn turn_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
         let mut queue = lock(&self.0.queue);
         if queue.begin_turn() {
@@ -89,7 +90,7 @@ impl WriteBatcher {
         Err(told)
     }
 
-    /// Gives a free turn to who waits longest.
+    /// Gives a free permit to the caller that has waited longest.
     fn pass_on(&self) {
         let next = {
             let mut queue = lock(&self.0.queue);
@@ -102,7 +103,7 @@ impl WriteBatcher {
             queue.waiting.pop_front()
         };
         if let Some(next) = next {
-            // Where its caller gives up just now, the turn is dropped again, and goes on to the next.
+            // If that caller has just given up, the permit is dropped again and passes to the next one.
             _ = next.reply.send(BatchNotice::Turn(SendPermit { outbox: self.clone(), gathers: true }));
         }
     }
@@ -120,7 +121,7 @@ impl Queue {
 }
 
 impl SendPermit {
-    /// What waits, as much as goes into one request beside `own`.
+    /// Takes as many waiting writes as fit into one request beside `own`.
     fn take_along(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
             let mut queue = lock(&self.outbox.0.queue);
@@ -144,7 +145,7 @@ impl Drop for SendPermit {
 }
 
 impl Client {
-    /// Asks for a write once, with others that wait where it brings messages.
+    /// Makes one attempt at a write. A write that sends messages is batched with other waiting ones.
     pub(super) async fn attempt_write(&self, call: &Call, patience: Patience) -> Result<Answer, AttemptFailure> {
         let Some(write) = self.may_go_with_others(call) else { return self.alone(call, patience).await };
         let told = match self.outbox.turn_or_wait(write) {
@@ -154,7 +155,7 @@ impl Client {
         match timeout_at(patience.latest, told).await {
             Ok(Ok(BatchNotice::Answered(answer))) => answer,
             Ok(Ok(BatchNotice::Turn(turn))) => self.carry(turn, call, write, patience).await,
-            // Whoever carried it was given up on the way.
+            // The caller that was sending the batch was cancelled.
             Ok(Err(_)) => Err(self.given_up()),
             Err(_) => Err(AttemptFailure::Late { endpoint: self.next_endpoint().to_owned() }),
         }
@@ -170,7 +171,7 @@ impl Client {
         self.attempt(call, patience, &BTreeSet::new()).await.map(|(_, answer)| answer)
     }
 
-    /// Takes along what waits, as much as a request may have, and tells each its own answer.
+    /// Sends `own` in one request with the waiting writes that fit, and passes each caller its answer.
     async fn carry(
         &self,
         mut turn: SendPermit,
@@ -178,7 +179,7 @@ impl Client {
         own: &Write,
         patience: Patience,
     ) -> Result<Answer, AttemptFailure> {
-        // An answer to many wakes them all: those who are about to send the next message come along.
+        // The answer to a batch wakes many callers. Yielding lets their next messages join this batch.
         yield_now().await;
         let others = turn.take_along(own);
         if others.is_empty() {
@@ -194,7 +195,7 @@ impl Client {
                 let mut answers = answers.into_iter().map(|answer| Ok(answer.map(Reply::Changed)));
                 let first = answers.next().unwrap_or_else(|| Err(self.given_up()));
                 for (reply, answer) in replies.into_iter().zip(answers) {
-                    // Whoever sent it may not care any more.
+                    // The caller may have given up.
                     _ = reply.send(BatchNotice::Answered(answer));
                 }
                 return first;
@@ -221,7 +222,7 @@ impl Client {
     }
 }
 
-/// Those at the front that one request may have beside `own`; without those whose callers gave up.
+/// Takes the writes from the front that fit into one request beside `own`. Writes whose callers gave up are dropped.
 fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<WaitingWrite> {
     let (mut messages, mut bytes) = size(own);
     let mut taken = Vec::new();
@@ -242,7 +243,7 @@ fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<Waitin
     taken
 }
 
-/// How many messages a write brings, and their bytes.
+/// The number of messages in a write, and their bytes.
 fn size(write: &Write) -> (usize, u64) {
     let Operation::Send { messages, .. } = write.change.operation() else { return (0, 0) };
     (messages.len(), messages.iter().map(NewMessage::weight).sum())

@@ -24,7 +24,7 @@ pub enum BadCron {
     /// The expression cannot be read.
     #[error("this is not a cron expression ({0}): write minute, hour, day, month and weekday, such as \"0 3 * * *\"")]
     Expression(String),
-    /// The expression names something like 30 February.
+    /// The expression names a date that does not exist, such as 30 February.
     #[error("this cron expression never matches: check its day and month")]
     Never,
     /// Neither the machine nor Pando knows the zone.
@@ -34,9 +34,6 @@ pub enum BadCron {
 
 impl CronTimes {
     /// Reads an expression and looks up its zone. The machine's zone data comes first, because it may be newer than Pando's.
-    ///
-    /// # Errors
-    /// See [`BadCron`].
     pub fn new(expression: &str, zone: &str) -> Result<Self, BadCron> {
         let unreadable = |_| BadCron::Expression(mistake_in(expression));
         let cron = parser_for(expression).parse(expression).map_err(unreadable)?;
@@ -45,10 +42,8 @@ impl CronTimes {
         times.after(LATE_START).map(|_| times)
     }
 
-    /// The first time that is later than `at`. Both are milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// There is no such time.
+    /// The first matching time after `at`, or an error if there is none. Both times are milliseconds since the Unix
+    /// epoch.
     pub fn after(&self, at: u64) -> Result<u64, BadCron> {
         let start = Timestamp::from_second((at / 1000).cast_signed()).map_err(|_| BadCron::Never)?;
         let next = self.cron.find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false);

@@ -1,22 +1,21 @@
-//! A document whose every key and value knows its place in the text: what TOML and JSON have in common.
+//! The document model that TOML and JSON share. Every key and value records its position in the text.
 
 use std::ops::Range;
 
 use super::invisible::{self, is_invisible};
 
-/// Bytes of the text, from inclusive to exclusive.
+/// A range of byte offsets in the text.
 pub(super) type TextSpan = Range<usize>;
 
-/// Deepest nesting of tables and arrays that is read. A tree of the deepest kind needs some forty levels; past this the
-/// place of the mistake is all that matters, and no walk may overflow the stack.
+/// The deepest nesting of tables and arrays that is read, so that no recursion overflows the stack. The deepest valid
+/// tree needs about 40 levels.
 pub(super) const MAX_NESTING: usize = 64;
 
-/// A value and its place.
+/// A value with its position.
 #[derive(Debug)]
 pub(super) struct Element {
-    /// Where it stands; for tables that are not written inline, where they begin.
+    /// The position of the value. For a table that is not inline, this is where the table begins.
     pub span: TextSpan,
-    /// It.
     pub value: ElementValue,
 }
 
@@ -24,9 +23,9 @@ pub(super) struct Element {
 #[derive(Debug)]
 pub(super) enum ElementValue {
     Text(String),
-    /// One that is too large for this type stands as its largest or smallest value: out of any range that a spec allows.
+    /// An integer. A number that is too large saturates, which puts it outside every range that a spec allows.
     Integer(i128),
-    /// With a fraction or an exponent. Its value is read from the text.
+    /// A number with a fraction or an exponent. Its value is read from the source text.
     Decimal,
     Boolean(bool),
     /// TOML only.
@@ -34,7 +33,7 @@ pub(super) enum ElementValue {
     /// JSON only.
     Null,
     Array(Vec<Element>),
-    /// In the order of the text; no key occurs twice.
+    /// The entries in the order of the text. No key occurs twice.
     Table(Vec<KeyValue>),
 }
 
@@ -47,7 +46,7 @@ pub(super) struct KeyValue {
 }
 
 impl Element {
-    /// What it is, for the words "found ..." of a mistake.
+    /// Describes the value, for the words "found ..." in an error message.
     pub fn describe(&self, text: &str) -> String {
         let source = || shortened(text.get(self.span.clone()).unwrap_or_default());
         match &self.value {
@@ -63,7 +62,7 @@ impl Element {
     }
 }
 
-/// What stands at a place of the text, for the words "found ..." of a mistake in its syntax: a word, a sign, or an end.
+/// Describes the token or the end at offset `at`, for the words "found ..." in a syntax error.
 pub(super) fn found(text: &str, at: usize) -> String {
     let rest = text.get(at..).unwrap_or_default().trim_start_matches([' ', '\t']);
     if let Some(c) = rest.chars().next().filter(|c| is_invisible(*c)) {

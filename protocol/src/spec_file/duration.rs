@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::types::human::parse_nanos;
 use crate::types::spec::MAX_TIME;
 
-/// Why a text is no duration.
+/// Why a text is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadDuration {
     #[error(
@@ -16,7 +16,7 @@ pub(super) enum BadDuration {
     TooLong(String),
 }
 
-/// The duration that a text says. It has one or more parts, and each part is a number and a unit.
+/// Parses a duration. It has one or more parts, and each part is a number and a unit.
 pub(super) fn parse(text: &str) -> Result<Duration, BadDuration> {
     let shown = || super::document::shortened(text);
     let nanos = parse_nanos(text).ok_or_else(|| BadDuration::Form(shown()))?;

@@ -1,6 +1,6 @@
-//! Advice for keys that other supervisors have, or that `pando spec` prints but Pando does not read.
+//! Advice for keys that other supervisors have, and for `hidden`, which `pando spec` prints.
 
-/// Our key for one that systemd, Compose, Nomad or Kubernetes has, if it is among the `known` ones.
+/// Pando's key for a key of systemd, Compose, Nomad or Kubernetes, if it is among the `known` ones.
 pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w str>) -> Option<String> {
     let ours = match word.to_lowercase().replace(['_', '-'], "").as_str() {
         "liveness" | "livenessprobe" | "healthcheck" | "health" | "watchdogsec" => "alive",
@@ -27,7 +27,7 @@ pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w s
     known.find(|key| *key == ours).map(str::to_owned)
 }
 
-/// What to do instead of a key that other supervisors have and Pando has not.
+/// Advice for a key that cannot be used in a spec file.
 pub(super) fn advice_for(word: &str) -> Option<&'static str> {
     match word.to_lowercase().replace(['_', '-'], "").as_str() {
         "hidden" => Some("`pando spec` shows this value only to an admin: write the value here"),

@@ -1,4 +1,4 @@
-//! JSON to a document.
+//! Parses JSON into a document.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::mistake::RawMistake;
 
 mod syntax;
 
-/// The document that `text` is, or the first mistake in its syntax, or all keys that occur twice.
+/// Parses `text`. The error holds the first syntax error, or all duplicate keys.
 pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict())
         .map_err(|error| vec![syntax::finding(text, &error)])?;
@@ -23,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     if findings.is_empty() { Ok(element) } else { Err(findings) }
 }
 
-/// JSON as RFC 8259 has it: the parser knows many relaxed forms, and other readers of the file would not.
+/// Allows only the JSON of RFC 8259. The parser knows many relaxed forms, which other readers of the file would refuse.
 fn strict() -> ParseOptions {
     ParseOptions {
         allow_comments: false,

@@ -29,12 +29,12 @@ pub(super) struct SpecKey<T> {
     pub shape: fn() -> ValueShape,
 }
 
-/// What the value of a key looks like.
+/// The shape of a key's value, for the JSON schema.
 #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only the JSON schema needs it"))]
 pub(super) enum ValueShape {
-    /// It is one of these words.
+    /// The value is one of these words.
     Words(Vec<&'static str>),
-    /// It is what the method of [`SpecReader`] with this name reads.
+    /// The method of [`SpecReader`] with this name reads the value.
     ReadBy(&'static str),
 }
 
@@ -312,7 +312,7 @@ const ACTIONS: &[(&str, ExitAction)] = &[
 /// What a table of the file describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberKind {
-    /// The file itself.
+    /// The top level of the file.
     Root,
     /// A child with `children`.
     Supervisor,

@@ -1,11 +1,11 @@
-//! A mistake with its place, as people see it.
+//! A mistake with its position, as it is shown to the user.
 
 use std::fmt;
 
 use super::document::{TextSpan, shortened};
 use super::invisible::{escaped, is_invisible};
 
-/// A mistake in a spec, with its place.
+/// A mistake in a spec file, with its position.
 ///
 /// It displays as `12:1: unknown key "comand"; did you mean "command"? expected one of ...`, then the line of the file and
 /// a caret under the word.
@@ -15,18 +15,18 @@ pub struct Mistake {
     pub line: usize,
     /// The column, from 1, in characters.
     pub column: usize,
-    /// The word in the file that is wrong, without quotes; shortened where it is long, empty at the end of the file.
+    /// The wrong word in the file, without quotes. It is shortened if it is long, and empty at the end of the file.
     pub word: String,
-    /// What is wrong with it, and what to do.
+    /// What is wrong, and what to do.
     pub what: String,
-    /// The known word that looks most like it; `None` where none does.
+    /// The most similar known word, if there is one.
     pub nearest: Option<String>,
-    /// What could stand there instead; `None` where `what` says it.
+    /// What would be valid there. It is `None` if `what` already says so.
     pub expected: Option<String>,
     excerpt: Excerpt,
 }
 
-/// The part of a line that is shown, and what of it is marked.
+/// The part of a line that is shown, and the position of the carets below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Excerpt {
     shown: String,
@@ -34,7 +34,7 @@ struct Excerpt {
     carets: usize,
 }
 
-/// A mistake as the reader finds it: its place is still counted in bytes.
+/// A mistake whose position is still a range of bytes instead of a line and a column.
 #[derive(Debug)]
 pub(super) struct RawMistake {
     pub span: TextSpan,
@@ -49,7 +49,8 @@ impl RawMistake {
     }
 }
 
-/// Most mistakes that are listed. A person reads the first few; a file that is all mistakes must not take minutes.
+/// The most mistakes that are listed. People read only the first few, and a file full of mistakes must not take
+/// minutes.
 const MAX_MISTAKES: usize = 500;
 
 /// The findings as mistakes in the order of the text, each once.

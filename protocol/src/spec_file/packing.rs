@@ -18,7 +18,7 @@ use crate::types::files::MAX_SENT_FILE;
 const SHORTEST_PIECE: usize = MAX_SENT_FILE / 2;
 /// Within a file, a piece may end at each multiple of this.
 const BLOCK: u64 = 512 << 10;
-/// A piece may end before one in so many small files.
+/// A piece may end before one in this many small files, on average.
 const FILES_BETWEEN_PLACES: u8 = 16;
 
 /// A package whose content is on the disk of the client.
@@ -28,7 +28,7 @@ pub struct LocalPackage {
     pub path: PathBuf,
     /// The checksum and the length of each piece.
     pub pieces: Vec<(Checksum, usize)>,
-    /// What is packed into a tar archive. It is `None` if the file is sent as it is.
+    /// The entries that are packed into a tar archive. It is `None` if the file is sent as it is.
     pub(super) entries: Option<Vec<Entry>>,
 }
 
@@ -44,10 +44,8 @@ impl LocalPackage {
         Ok(package)
     }
 
-    /// Reads the files again, and passes each piece to `take` until that returns false. This blocks.
-    ///
-    /// # Errors
-    /// A file cannot be read, or has changed since the spec was read.
+    /// Reads the files again, and passes each piece to `take` until that returns false. This blocks. It fails if a file
+    /// has changed since the spec was read.
     pub fn read(&self, mut take: impl FnMut(Checksum, Bytes) -> bool) -> Result<(), String> {
         let (mut expected, mut is_stopped) = (self.pieces.iter(), false);
         let read = self.cut(&mut |piece| {

@@ -1,4 +1,5 @@
-//! Where each key of each member stands, so that what [`TreeSpec::check`](crate::spec::TreeSpec::check) finds has a place.
+//! Records the position of each key in the file, so that mistakes from
+//! [`TreeSpec::check`](crate::spec::TreeSpec::check) can point to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +8,14 @@ use super::mistake::RawMistake;
 use crate::types::ids::Path;
 use crate::types::spec::{Backoff, SpecMistake};
 
-/// The place of a key: from the key to the end of its value, and the value alone.
+/// The position of a key together with its value, and that of the value alone.
 #[derive(Debug)]
 struct KeySpans {
     entry: TextSpan,
     value: TextSpan,
 }
 
-/// The places of all keys of all members.
+/// The positions of all keys of all members.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     members: BTreeMap<Path, TextSpan>,
@@ -25,25 +26,25 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Notes where a member stands: at its name, or else where its table begins.
+    /// Records the position of a member. That is its name, or else the start of its table.
     pub fn member(&mut self, at: &Path, span: TextSpan) {
         self.members.insert(at.clone(), span);
     }
 
-    /// Notes a key of a member; `key` is dotted below the top: `backoff.base`.
+    /// Records a key of a member. A nested key has dots, as in `backoff.base`.
     pub fn key(&mut self, at: &Path, key: String, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
         self.keys.insert((at.clone(), key), KeySpans { entry: span, value: entry.element.span.clone() });
     }
 
-    /// Notes an environment variable; its name is what the whole can find wrong with it.
+    /// Records an environment variable. Its mistakes point to its name instead of its value.
     pub fn variable(&mut self, at: &Path, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
         let place = KeySpans { entry: span, value: entry.key_span.clone() };
         self.keys.insert((at.clone(), format!("env.{}", entry.key)), place);
     }
 
-    /// Notes that the children of a supervisor could not all be read, so that nobody counts them.
+    /// Records that some children of a supervisor could not be read, so that their absence causes no further mistake.
     pub fn unread_children(&mut self, at: &Path) {
         self.unread_children.insert(at.clone());
     }
@@ -53,8 +54,8 @@ impl Places {
         self.backoffs.insert(at.clone(), backoff);
     }
 
-    /// What the checks of the whole found, with places, save what only follows from `findings`: a value that could not be
-    /// read stands in the spec as its default, and what is said of that is not the writer's mistake.
+    /// Adds positions to the mistakes from the validation of the whole spec. A value in `findings` could not be read
+    /// and was replaced by its default, so mistakes that follow only from that default are dropped.
     pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[RawMistake]) -> Vec<RawMistake> {
         let unreadable = self.unreadable(findings);
         mistakes
@@ -81,12 +82,12 @@ impl Places {
         self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
     }
 
-    /// The key that somebody wrote and with which a default does not agree: the mistake is there, not where nothing stands.
+    /// If the default cap conflicts with the base in the file, the mistake points to that base.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
         self.written(&mistake.at, "backoff.base").filter(|_| mistake.key == "backoff.cap")
     }
 
-    /// What is wrong, with the values that nobody wrote named as defaults.
+    /// The message of a mistake. It calls a value a default if the file does not have it.
     fn message_of(&self, mistake: &SpecMistake) -> String {
         let SpecMistake { at, key, what } = mistake;
         match self.backoffs.get(at).filter(|backoff| key == "backoff.cap" && backoff.cap < backoff.base) {
@@ -100,7 +101,7 @@ impl Places {
         let (below, top): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
-            // `children` holds the mistakes of all below it, which say nothing about the key itself.
+            // The span of `children` contains the mistakes of all descendants, which say nothing about the key itself.
             .filter(|((_, key), _)| key != "children")
             .partition(|((_, key), _)| key.contains('.'));
         let (below, top) = (Layer::of(below), Layer::of(top));
@@ -128,7 +129,7 @@ impl<'p> Layer<'p> {
     }
 }
 
-/// The keys whose values could not be read; of a table, those in it that could not, or else the table.
+/// The keys whose values could not be read. For a table, these are its unreadable keys, or else the table itself.
 struct UnreadableKeys {
     keys: BTreeSet<(Path, String)>,
 }
@@ -138,7 +139,7 @@ impl UnreadableKeys {
         let SpecMistake { at, key, what: _ } = mistake;
         let is_unreadable = |path: &Path, key: &str| self.keys.contains(&(path.clone(), key.into()));
         let follows = match key.as_str() {
-            // What a budget allows follows from the backoff of every child.
+            // Whether a budget can be exhausted depends on the backoff of every child.
             "intensity" => self.keys.iter().any(|(path, _)| path.is_within(at)),
             "significant" => {
                 is_unreadable(at, "restart")

@@ -15,7 +15,7 @@ const SKIPPED: [&str; 2] = [".git", "__pycache__"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub path: PathBuf,
-    /// Its path below the folder that was scanned.
+    /// The path of the entry below the folder that was scanned.
     pub name: String,
     pub mode: u32,
     pub kind: EntryKind,

@@ -18,7 +18,8 @@ use crate::types::package::{ArchiveFormat, Package, PackageKind};
 use crate::types::spec::files::{ChildFile, MAX_CHILD_FILES, MAX_TREE_FILES};
 use crate::types::spec::{Pool, Work};
 
-/// The write permissions of group and others are dropped, because they depend on the umask of whoever applies the spec.
+/// The write permissions of group and others are dropped, because they depend on the umask of the user who applies the
+/// spec.
 const KEPT_MODE: u32 = 0o755;
 const NO_PACKAGES: &str = "only `pando apply` can send that";
 
@@ -36,7 +37,7 @@ pub(super) struct FileSources {
     files: usize,
 }
 
-/// What an entry of `files` stands for.
+/// The single files and the package that one entry of `files` expands to.
 pub(super) struct Shipment {
     pub files: Vec<ChildFile>,
     pub package: Option<Package>,
@@ -54,7 +55,7 @@ impl FileSources {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
         if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
             let files = self.read_one_by_one(to, &entries, keys)?;
-            // The files stay single ones, because a cluster with older rules can take only those.
+            // The files are sent one by one, because a cluster with older rules takes no packages.
             entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
                 return Err(format!("the folder {from:?} has no files"));
@@ -105,7 +106,7 @@ impl FileSources {
         Ok(self.packages[known.unwrap_or(self.packages.len() - 1)].pieces.iter().map(|(piece, _)| *piece).collect())
     }
 
-    /// Whether a list of single files can hold these, and stays within the limits of such lists.
+    /// Whether these entries can be sent as single files, within the limits for such files.
     fn fit_one_by_one(&self, entries: &[Entry], earlier: usize) -> bool {
         let (mut files, mut new_bytes) = (0, 0);
         for entry in entries {
@@ -173,7 +174,7 @@ impl SpecSources {
         self.packages.iter().any(LocalPackage::has_only_folders)
     }
 
-    /// Drops such packages, for a cluster that takes none.
+    /// Drops the packages that hold only empty folders, for a cluster that does not support packages.
     pub fn leave_out_empty_folders(&mut self) {
         let dropped = Vec::from_iter(self.packages.extract_if(.., |package| package.has_only_folders()));
         let is_dropped = |package: &Package| {

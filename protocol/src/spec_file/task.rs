@@ -35,9 +35,6 @@ pub fn task_path(tree: &TreeName) -> Path {
 }
 
 /// The tree that runs a process once. With a `folder`, the key `files` may name local files.
-///
-/// # Errors
-/// The mistakes in the keys.
 pub fn read_task(
     tree: &TreeName,
     keys: Map<String, Value>,
@@ -48,9 +45,6 @@ pub fn read_task(
 }
 
 /// Does the same as [`read_task`], and also takes large files and folders below `folder`.
-///
-/// # Errors
-/// The same as for [`read_task`].
 pub fn read_task_sources(
     tree: &TreeName,
     keys: Map<String, Value>,
@@ -74,7 +68,7 @@ fn read(
     let mut sources =
         parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
             [] => error.to_string(),
-            // Nobody has seen the text, so its lines and columns would not help.
+            // The user never saw this generated JSON, so its lines and columns would not help.
             mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
         })?;
     for child in &mut sources.bundle.spec.root.children {

@@ -1,4 +1,4 @@
-//! TOML to a document.
+//! Parses TOML into a document.
 
 use ::toml::Spanned;
 use ::toml::de::{DeInteger, DeTable, DeValue};
@@ -8,7 +8,7 @@ use super::mistake::RawMistake;
 
 mod syntax;
 
-/// The document that `text` is, or every mistake in its syntax.
+/// Parses `text`. The error lists the syntax errors.
 pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let (table, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
@@ -74,7 +74,7 @@ mod tests {
         ] {
             assert!(!parse(&text).unwrap_err().is_empty(), "{}", &text[..20]);
         }
-        // What the parser bounds one by one can still add up.
+        // The parser limits headers, dotted keys and arrays separately, but their depths add up.
         let (header, keys) = ("h.".repeat(70), "k.".repeat(70));
         let findings = parse(&format!("[{header}h]\n{keys}k = {}1{}", "[".repeat(70), "]".repeat(70))).unwrap_err();
         assert_eq!(findings[0].what, "nested more than 64 levels deep");

@@ -1,4 +1,4 @@
-//! Reading single values: each asks for one type, and says what was expected and what came.
+//! Reads single values. Each method expects one type, and otherwise records what it expected and what it found.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -14,7 +14,7 @@ use crate::types::ids::{Path, TreeName};
 use crate::types::spec::TreePolicies;
 use crate::types::spelling;
 
-/// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
+/// The state of reading one document. Its methods return `None` after they have recorded a mistake.
 pub(super) struct SpecReader<'t> {
     pub text: &'t str,
     /// The member whose keys are being read.
@@ -23,7 +23,8 @@ pub(super) struct SpecReader<'t> {
     pub places: Places,
     pub policies: TreePolicies,
     pub sources: FileSources,
-    /// Where the texts begin that hold the value of a variable. Such a text may stand for a number or a boolean.
+    /// The start offsets of the texts into which a variable was substituted. Such a text may stand for a number or a
+    /// boolean.
     pub filled: BTreeSet<usize>,
     /// The name of the tree in the file, if the caller has chosen another one.
     pub written_name: Option<TreeName>,
@@ -44,7 +45,7 @@ impl<'n> TableEntries<'n> {
         self.0.iter().find(|entry| entry.key == key)
     }
 
-    /// All of them, in the order of the text.
+    /// All entries, in the order of the text.
     pub fn entries(self) -> &'n [KeyValue] {
         self.0
     }
@@ -64,12 +65,12 @@ impl<'t> SpecReader<'t> {
         }
     }
 
-    /// Notes a mistake.
+    /// Records a mistake.
     pub fn refuse(&mut self, span: &TextSpan, what: impl Into<String>) {
         self.findings.push(RawMistake::new(span.clone(), what));
     }
 
-    /// Notes a value of the wrong type, or out of range.
+    /// Records a value of the wrong type, or out of range.
     pub fn wrong(&mut self, element: &Element, expected: &str) {
         let found = element.describe(self.text);
         self.refuse(&element.span, format!("expected {expected}, found {found}"));
@@ -105,7 +106,7 @@ impl<'t> SpecReader<'t> {
         value
     }
 
-    /// The value if it is an integer. This notes no mistake.
+    /// The value if it is an integer. This records no mistake.
     pub fn number(&self, element: &Element) -> Option<i128> {
         if let ElementValue::Integer(value) = element.value { Some(value) } else { self.variable(element) }
     }
@@ -154,7 +155,7 @@ impl<'t> SpecReader<'t> {
         known
     }
 
-    /// Notes a word that is none of the `known` ones.
+    /// Records a word that is none of the `known` ones.
     pub fn unknown_word<'w>(
         &mut self,
         element: &Element,

@@ -28,7 +28,7 @@ mod process;
 mod schedules;
 mod template;
 
-/// The tree that the document describes, checked as a whole; or every mistake in it.
+/// Builds and validates the tree that the document describes. The error lists every mistake.
 pub(super) fn tree(
     text: &str,
     mut document: Element,
@@ -56,7 +56,8 @@ pub(super) fn tree(
     let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
-    // The delays may be too long for the default budget ever to be spent. Only a budget that somebody wrote is refused.
+    // The delays may be too long for the default budget ever to be exhausted. That budget then becomes unlimited, and
+    // only an explicit one is refused.
     let is_of_default = |one: &mut SpecMistake| one.key == "intensity" && !reader.places.is_written(&one.at, &one.key);
     for SpecMistake { at, .. } in mistakes.extract_if(.., is_of_default) {
         lift_budget(&mut spec.root, &Path::root(&spec.name), &at);
@@ -222,7 +223,8 @@ fn process_or_pool(MemberKeys { process, count, intensity, .. }: MemberKeys) -> 
     }
 }
 
-/// A legal name for a member whose own could not be read: the walk goes on, and the tree is refused in any case.
+/// A valid name for a member whose own name could not be read. It lets the reader continue, and the tree is refused
+/// anyway.
 fn placeholder<T: std::str::FromStr<Err = crate::types::ids::BadName>>(index: usize) -> T {
     let name = format!("unnamed-{index}");
     name.parse().unwrap_or_else(|error| unreachable!("{error}"))

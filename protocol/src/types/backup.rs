@@ -25,9 +25,9 @@ pub enum BackupRecord {
 pub struct BackupSummary {
     /// The name of the cluster.
     pub cluster: String,
-    /// When it was saved, in milliseconds since the Unix epoch.
+    /// The time at which the backup was saved, in milliseconds since the Unix epoch.
     pub saved_at: u64,
-    /// The build of the voter that saved it.
+    /// The build of the voter that saved the backup.
     pub build: String,
     /// The version of the rules that the cluster used.
     pub rules: u32,
@@ -52,7 +52,7 @@ pub struct BackupSummary {
 pub struct RestoreStep {
     /// The beginning of the backup's checksum. It keeps the pieces of two backups apart.
     pub backup: u64,
-    /// What to do.
+    /// The action of this step.
     pub action: RestoreAction,
 }
 
@@ -65,14 +65,15 @@ pub enum RestoreAction {
     Add {
         /// The number of pieces before this one.
         after: u64,
-        /// The piece.
+        /// The piece of the state.
         piece: Payload,
     },
     /// Puts the stored state into effect.
     Finish {
         /// The number of pieces.
         pieces: u64,
-        /// The age of the backup. The older it is, the more numbers its cluster may have used since.
+        /// The age of the backup. The older it is, the more incarnation and message numbers its cluster may have used
+        /// since.
         age_seconds: u32,
     },
     /// Takes a step that restores only this tree. The cluster need not be empty.
@@ -89,11 +90,11 @@ pub enum TreeStep {
         /// The age of the backup.
         age_seconds: u32,
     },
-    /// Stores what the next piece has about the tree.
+    /// Stores the parts of the next piece that belong to the tree.
     Add {
         /// The number of pieces before this one.
         after: u64,
-        /// The piece.
+        /// The piece of the state.
         piece: Payload,
     },
     /// Adds the tree to the cluster, stopped.

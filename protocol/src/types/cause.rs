@@ -1,4 +1,5 @@
-//! How a run ended, and why a child or supervisor is down: evidence that is kept. See `docs/design.md#endings-and-budgets`.
+//! How a run ended, and why a child or supervisor is down. The replicated state stores these causes. See
+//! `docs/design.md#endings-and-budgets`.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,38 +10,39 @@ use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::signal::Signal;
 
-/// Most bytes of standard error that an ending keeps.
+/// The most bytes of standard error that are stored for one exit.
 pub const MAX_STDERR: usize = 4 << 10;
-/// Most lines of standard error that an ending keeps.
+/// The most lines of standard error that are stored for one exit.
 pub const MAX_STDERR_LINES: usize = 20;
 
 /// How an incarnation ended, as its runner saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// What ended it.
+    /// The way in which the run ended.
     pub how: ExitHow,
-    /// From its start to its end; zero where it never started.
+    /// The time from the start of the run to its end. It is zero if the process never started.
     pub ran: Duration,
-    /// How long it was ready; `None` where it never was.
+    /// How long the run was ready. It is `None` if the run never became ready.
     pub healthy: Option<Duration>,
-    /// Whether the kernel killed it for memory.
+    /// Whether the kernel killed the process for lack of memory.
     pub out_of_memory: OutOfMemory,
-    /// The last lines of its standard error: at most [`MAX_STDERR_LINES`] and [`MAX_STDERR`] bytes. `None`: the same as those
-    /// of the ending before on that node, and not sent again.
+    /// The last lines of standard error, limited by [`MAX_STDERR_LINES`] and [`MAX_STDERR`]. `None` means that they
+    /// equal those of the previous exit on that node, and were not sent again.
     pub stderr: Option<String>,
     /// How many other processes were killed after the main process had ended.
     #[serde(default, with = "added::LeftBehind")]
     pub left_behind: u32,
-    /// If it was not ready in time: what its probe did, such as `failed with exit code 3: no schema`.
+    /// The result of the readiness probe if the run was not ready in time, such as
+    /// `failed with exit code 3: no schema`.
     #[serde(default, with = "added::ProbeFailure")]
     pub probe_failure: Option<String>,
-    /// For a worker: a sentence about the last of its lines that the node refused.
+    /// The reason why the node last refused a line of this worker.
     #[serde(default, with = "added::RefusedLine")]
     pub refused_line: Option<String>,
-    /// The resource limit that it ran into.
+    /// The resource limit that the run reached.
     #[serde(default, with = "added::ExitLimit")]
     pub limit: Option<ReachedLimit>,
-    /// For a worker that had room to start a message: the deliveries that it had got and not started.
+    /// The deliveries that a worker had received but not started, although it had the capacity to start one.
     #[serde(default, with = "added::Unstarted")]
     pub unstarted: Vec<u64>,
 }
@@ -66,9 +68,9 @@ impl Exit {
 /// A resource limit that a run ran into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReachedLimit {
-    /// The kernel killed it at so many bytes.
+    /// The kernel killed the run at this memory limit, in bytes.
     Memory(u64),
-    /// The kernel refused it more processes than these.
+    /// The kernel refused to create more than this number of processes.
     Processes(u32),
 }
 
@@ -79,58 +81,59 @@ pub enum ExitHow {
     Code(u8),
     /// A signal ended the main process.
     Signal(Signal),
-    /// It could not be started: no such program, no permission, no such folder.
+    /// The process could not be started, for example because its program, its folder or a permission was missing.
     StartFailed(String),
-    /// It was not ready in time, and the runner killed it.
+    /// The process was not ready within this time, and the runner killed it.
     Unready(Duration),
-    /// Its reaper was killed, and the guard killed the rest of its tree.
+    /// The reaper of the run was killed, and the guard killed the remaining processes.
     ReaperLost,
     /// A worker worked on a message without progress for this long, and the runner killed it.
     Hung(Duration),
     /// A worker held messages and started none for this long, and the runner killed it.
     Idle(Duration),
-    /// A worker broke its protocol, and the runner killed it; how.
+    /// A worker violated the worker protocol, and the runner killed it. The text describes the violation.
     Misbehaved(String),
 }
 
 /// Whether the kernel killed a process for memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutOfMemory {
-    /// It did not, or the node cannot tell.
+    /// The kernel did not kill the process, or the node cannot tell.
     No,
     /// The kernel killed some process at about that time. Only nodes of the first release report this.
     Likely,
-    /// The kernel's log or the cgroup of the run says so.
+    /// The kernel's log or the cgroup of the run confirms the kill.
     Yes,
 }
 
-/// The classes of causes, which say who pays (see `docs/design.md#endings-and-budgets`). Only ever appended to.
+/// The class of a cause, which decides whether a restart budget is charged. See `docs/design.md#endings-and-budgets`.
+/// Variants are only appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum CauseClass {
-    /// Exit with a code that the spec calls normal.
+    /// The process exited with a code that the spec calls normal.
     Normal,
-    /// Another exit code, or a signal.
+    /// The process exited with another code, or a signal ended it.
     Crash,
-    /// Not ready in time, or failed its liveness check.
+    /// The process was not ready in time, or failed its liveness check.
     Unhealthy,
-    /// Could not be started.
+    /// The process could not be started.
     StartFailed,
-    /// We asked for it: operator, update, shutdown of the supervisor or of the node.
+    /// Pando stopped the process for an operator, an update, or the shutdown of its supervisor or node.
     Stopped,
-    /// The reaper was killed; the tree fell to the guard.
+    /// The reaper of the process was killed, and the guard killed the remaining processes.
     ReaperLost,
-    /// The session it ran under is over.
+    /// The session of the node ended while the process ran.
     NodeLost,
-    /// A restart budget was spent below.
+    /// A supervisor exhausted its restart budget.
     Escalated,
-    /// Significant children ended, and their supervisor with them.
+    /// A supervisor ended because its significant children had ended.
     AutoShutdown,
 }
 
 impl CauseClass {
-    /// The class in words, as people and JSON see it.
+    /// The name of the class in text output and JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "normal",
@@ -222,35 +225,35 @@ impl ExitKind {
     }
 }
 
-/// One level of why something ended.
+/// One level in the explanation of why a member ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Cause {
-    /// What ended: a child, or a supervisor that escalated.
+    /// The child that ended, or the supervisor that escalated.
     pub path: Path,
-    /// Its class.
+    /// The class of the cause.
     pub class: CauseClass,
-    /// One sentence: `exit code 1 after 12 ms`, `6 crashes in 10 s`.
+    /// A short description, such as `exit code 1 after 12 ms` or `6 crashes in 10 s`.
     pub message: String,
     /// The exit code of a process.
     pub code: Option<u8>,
     /// The signal that ended a process.
     pub signal: Option<Signal>,
-    /// The run that ended; `None` for supervisors.
+    /// The run that ended. It is `None` for a supervisor.
     pub incarnation: Option<Incarnation>,
-    /// Where it ran; `None` for supervisors.
+    /// The node of that run. It is `None` for a supervisor.
     pub node: Option<NodeName>,
-    /// Its last lines of standard error.
+    /// The last lines that the run wrote to standard error.
     pub stderr: String,
 }
 
-/// A cause with all that led to it: the outermost level first, the process that crashed last.
+/// A cause together with the causes that led to it. The outermost level comes first, and the crashed process last.
 ///
-/// A list and not a nest of boxes, so that no bytes from outside can overflow the stack.
+/// This is a list instead of nested boxes, so that untrusted bytes cannot overflow the stack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct CauseChain {
-    /// Outermost first; never empty.
+    /// The levels, the outermost first. The list is never empty.
     pub levels: Vec<Cause>,
 }
 
@@ -260,18 +263,18 @@ impl CauseChain {
         Self { levels: vec![cause] }
     }
 
-    /// This chain as the reason of `outer`.
+    /// Adds `outer` as the new outermost level.
     pub fn below(mut self, outer: Cause) -> Self {
         self.levels.insert(0, outer);
         self
     }
 
-    /// The level that people see first. `None` only for a chain that came broken from outside.
+    /// The outermost level. It is `None` only if the chain was decoded from invalid data.
     pub fn outermost(&self) -> Option<&Cause> {
         self.levels.first()
     }
 
-    /// Where it began: the process.
+    /// The innermost level, which describes the process where the failure began.
     pub fn innermost(&self) -> Option<&Cause> {
         self.levels.last()
     }

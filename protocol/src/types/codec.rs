@@ -1,12 +1,12 @@
-//! The one codec: values to bytes and back, for wire and disk. Nothing else in Pando names bincode.
+//! The codec that turns values into bytes and back, for the network and the disk. Nothing else in Pando uses bincode.
 //!
 //! ```text
 //!   frame = length (u32, little endian) | body          body = version byte | bincode(value) | appendix, in version 2
 //! ```
 //!
-//! Untrusted bytes can neither panic nor allocate beyond a stated multiple of the limit of their class
-//! ([`MEMORY_FACTOR`]); bytes left over are an error. The format is positional, so enum variants are only ever appended,
-//! and a new field is declared in [`crate::added`]. A body has version 2 only if such a field differs from its default.
+//! Untrusted bytes cannot cause a panic, and cannot allocate more than [`MEMORY_FACTOR`] times the size limit that the
+//! caller names. Leftover bytes are an error. The format is positional, so enum variants are only appended, and a new
+//! field is declared in [`crate::added`]. A body has version 2 only if such a field differs from its default.
 
 use std::fmt::Display;
 
@@ -26,32 +26,33 @@ mod writer;
 pub const VERSION: u8 = 1;
 /// The version byte of a body with added fields.
 pub const EXTENDED_VERSION: u8 = 2;
-/// Bytes of the length before each frame.
+/// The size of the length prefix of a frame, in bytes.
 pub const LENGTH_BYTES: usize = 4;
-/// Most bytes in the body of a frame between processes: a spec of 1 MiB with room around it.
+/// The most bytes in the body of a frame between processes. A spec of 1 MiB fits with a wide margin.
 pub const FRAME_LIMIT: usize = 4 << 20;
-/// Most bytes in an answer that is sent in parts: the rows of 100,000 members with the longest paths fit.
+/// The most bytes in an answer that is sent in parts. The rows of 100,000 members with the longest paths fit.
 pub const ANSWER_LIMIT: usize = 256 << 20;
-/// Most bytes in one log entry on disk. A batch is cut well below it by the proposer.
+/// The most bytes in one log entry on disk. The proposer keeps its batches well below this.
 pub const ENTRY_LIMIT: usize = 16 << 20;
-/// Most bytes in one section of a snapshot file; sections aim for 1 MiB and may exceed it by one value.
+/// The most bytes in one section of a snapshot file. A section aims for 1 MiB, and may exceed that by one value.
 pub const SECTION_LIMIT: usize = 8 << 20;
-/// Room for a value before it is known how many bytes it takes: for most commands and answers, so that theirs need not grow.
+/// The initial capacity of an output buffer. Most commands and answers fit without a reallocation.
 const USUAL: usize = 256;
-/// How many times the limit of its class a value may take in memory: one byte can stand for a whole element of a vector. A
-/// value that takes more is refused while it is read. Honest values of a full frame take up to about eight times its size.
+/// A decoded value may take this many times its size limit in memory. A limit is needed because one byte can stand for
+/// a whole element of a vector. A value that takes more is refused while it is read. Real values that fill a frame take
+/// up to about eight times its size.
 pub const MEMORY_FACTOR: usize = 16;
 
 /// Why bytes could not be read, or a value could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The value needs more bytes than its class allows.
+    /// The value is larger than the size limit.
     #[error("value is larger than the limit of {limit} bytes")]
     TooLarge {
-        /// The limit of the class, in bytes.
+        /// The size limit, in bytes.
         limit: usize,
     },
-    /// There is no byte, or its version is not ours.
+    /// The body is empty, or this build does not know its version byte.
     #[error("bytes begin with version {found:?}, expected 1 or 2: the other side runs another version of pando")]
     Version {
         /// The first byte, if there was one.
@@ -77,28 +78,21 @@ impl CodecError {
     }
 }
 
-/// Writes `value` as a body (version byte and bincode).
-///
-/// # Errors
-/// [`CodecError::TooLarge`] where the body would exceed `LIMIT` bytes.
+/// Encodes `value` as a body of at most `LIMIT` bytes, which begins with the version byte.
 pub fn encode<const LIMIT: usize>(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     let mut body = Vec::with_capacity(USUAL);
     encode_behind::<LIMIT>(&mut body, value)?;
     Ok(body)
 }
 
-/// Writes `value` as a body behind what `bytes` holds, and returns how many bytes it takes.
-///
-/// # Errors
-/// As [`encode`]; `bytes` then ends with a part of it.
+/// Appends the body of `value` to `bytes`, and returns its length. After an error, `bytes` may end with a part of the
+/// body.
 pub fn encode_behind<const LIMIT: usize>(bytes: &mut Vec<u8>, value: &impl Serialize) -> Result<usize, CodecError> {
     encode_under::<LIMIT>(u32::MAX, bytes, value)
 }
 
-/// Works like [`encode_behind`] for readers that know only this version of the rules. Newer details are left out.
-///
-/// # Errors
-/// As [`encode`], and [`CodecError::TooNew`] if the value holds a newer demand.
+/// Works like [`encode_behind`] for readers that know only this version of the rules. Newer details are left out, and a
+/// newer demand fails with [`CodecError::TooNew`].
 pub fn encode_under<const LIMIT: usize>(
     rules: u32,
     bytes: &mut Vec<u8>,
@@ -113,10 +107,7 @@ pub fn encode_under<const LIMIT: usize>(
     if length > LIMIT { Err(CodecError::TooLarge { limit: LIMIT }) } else { Ok(length) }
 }
 
-/// How many bytes [`encode`] makes of `value`, whatever its class allows.
-///
-/// # Errors
-/// [`CodecError::Malformed`] where the value cannot be written.
+/// The length of the body of `value`, regardless of any size limit.
 pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
     writer::length(value).map_err(CodecError::malformed)
 }
@@ -126,10 +117,8 @@ pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
     writer::newest_demand(value).ok()?
 }
 
-/// The same body without its added fields, for a reader of version 1.
-///
-/// # Errors
-/// [`CodecError::TooNew`] if one of them is a demand.
+/// The same body without its added fields, for a reader of version 1. Fails with [`CodecError::TooNew`] if one of them
+/// is a demand.
 pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
     let (value, appendix) = Appendix::split(body)?;
     match appendix.unread().find(|field| field.kind == FieldKind::Demand) {
@@ -140,9 +129,8 @@ pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
 
 /// Reads a value from a whole body.
 ///
-/// # Errors
-/// Every kind of [`CodecError`]; never panics, and allocates at most [`MEMORY_FACTOR`] × `LIMIT` bytes, whatever the bytes
-/// claim to hold. A container of elements that take no byte each cannot be read.
+/// This never panics, and allocates at most [`MEMORY_FACTOR`] × `LIMIT` bytes, whatever the input claims. It cannot
+/// read a container whose elements are encoded in zero bytes.
 pub fn decode<T: DeserializeOwned, const LIMIT: usize>(body: &[u8]) -> Result<T, CodecError> {
     let (bytes, appendix) = Appendix::split(body)?;
     if body.len() > LIMIT {
@@ -153,19 +141,13 @@ pub fn decode<T: DeserializeOwned, const LIMIT: usize>(body: &[u8]) -> Result<T,
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
 }
 
-/// Writes `value` as a whole frame: length and body.
-///
-/// # Errors
-/// [`CodecError::TooLarge`] where the body would exceed [`FRAME_LIMIT`] bytes.
+/// Encodes `value` as a whole frame, with length and body. The body may have at most [`FRAME_LIMIT`] bytes.
 pub fn frame(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     frame_behind(value, &[])
 }
 
-/// Writes as a whole frame what begins with `value` and goes on with `rest`, which is encoded already.
-/// If `rest` is not empty, `value` must not have added fields.
-///
-/// # Errors
-/// As [`frame`].
+/// Encodes a frame whose body consists of `value` and the already encoded bytes `rest`. If `rest` is not empty, `value`
+/// must not have added fields.
 pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut frame = Vec::with_capacity(USUAL + rest.len());
     append_frame(&mut frame, value, rest)?;
@@ -187,17 +169,14 @@ pub(crate) fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &
     Ok(())
 }
 
-/// The length of the body that follows these four bytes, checked before anything is read or allocated.
-///
-/// # Errors
-/// [`CodecError::TooLarge`] where it exceeds [`FRAME_LIMIT`].
+/// Reads the length prefix of a frame. A length above [`FRAME_LIMIT`] is refused before the caller allocates anything.
 pub fn frame_length(bytes: [u8; LENGTH_BYTES]) -> Result<usize, CodecError> {
     let length = u32::from_le_bytes(bytes) as usize;
     if length > FRAME_LIMIT { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { Ok(length) }
 }
 
-/// Without the library's own limit: it counts small numbers by their size in memory, and would refuse bodies that were
-/// written within the limit. The length of a body is checked here, and its memory by `reader`.
+/// The configuration of bincode, without its own limit. That limit counts small numbers by their size in memory, and
+/// would refuse valid bodies. Instead, this module checks the length of a body, and `reader` checks its memory.
 fn config() -> impl bincode::config::Config {
     bincode::config::standard()
 }
@@ -244,7 +223,7 @@ mod tests {
         assert_eq!(decode::<Vec<String>, 1024>(&texts(100)).unwrap().len(), 100);
         let error = decode::<Vec<String>, 1024>(&texts(1_000)).unwrap_err().to_string();
         assert!(error.contains("more memory than its class allows"), "{error}");
-        // Thirty bytes that say "none" take 480 behind a pointer.
+        // Thirty `None`s take 30 bytes in the body, but 480 bytes in their box.
         let boxes = |count| encode::<1024>(&vec![[None::<u64>; 30]; count]).unwrap();
         assert!(decode::<Vec<Box<[Option<u64>; 30]>>, 1024>(&boxes(20)).is_ok());
         assert!(decode::<Vec<Box<[Option<u64>; 30]>>, 1024>(&boxes(33)).is_err());

@@ -38,7 +38,7 @@ pub(crate) fn long_step(expression: &str) -> Option<String> {
 
 #[cfg(feature = "spec-files")]
 impl CronField {
-    /// What is wrong with a text that this field does not accept.
+    /// The error message for a text that this field does not accept.
     pub(crate) fn mistake(&self, text: &str) -> String {
         let Self { name, low, high } = self;
         let backwards = text.split(',').find_map(|part| {

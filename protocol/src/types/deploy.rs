@@ -1,4 +1,4 @@
-//! Planned moves, and what a pipeline needs to know about its deploy. See `docs/rolling-updates.md`.
+//! Planned moves of children, and the progress of a deployment. See `docs/rolling-updates.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +20,18 @@ pub const HIDDEN: &str = "\0";
 pub enum PlannedChange {
     /// Moves children when their turn comes. A child that no longer runs on `from` is left out.
     Move(Vec<Move>),
-    /// Says that a node has the files of runs that are about to move there, or why it has not.
+    /// Reports that a node has fetched the files of runs that are about to move there, or why it could not.
     FilesFetched {
-        /// The node.
+        /// The node that fetched the files.
         node: NodeName,
-        /// The runs.
+        /// The runs that are about to move.
         runs: Vec<(Path, Incarnation)>,
         /// Why the node could not get the files.
         problem: Option<String>,
     },
     /// Works like [`Change::Revert`](crate::message::Change::Revert), but the pools keep the sizes that they have now.
     RevertKeepingSizes {
-        /// The tree.
+        /// The tree to revert.
         tree: TreeName,
         /// The number of the spec; `None` for the previous one.
         to: Option<u64>,
@@ -43,15 +43,15 @@ pub enum PlannedChange {
 /// The move of one child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// The child.
+    /// The child to move.
     pub path: Path,
-    /// The node on which it runs.
+    /// The node on which the child runs now.
     pub from: NodeName,
-    /// The node that suits it better.
+    /// The node that suits the child better.
     pub to: NodeName,
 }
 
-/// What moves are for.
+/// The goal for which the cluster proposes moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MoveGoal {
@@ -61,7 +61,7 @@ pub enum MoveGoal {
     Leave(NodeName),
 }
 
-/// How far the work at and below a path is.
+/// The progress of the updates and moves at and below a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Deployment {
@@ -82,7 +82,7 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// What is known if the cluster can only say whether the children are ready.
+    /// A deployment for an older cluster, which reports only whether the children are ready.
     pub fn new(settled: Settled) -> Self {
         let allowance = Duration::ZERO;
         Self { settled, spec: 0, fingerprint: 0, failure: None, crashes: 0, turns_left: 0, allowance }
@@ -90,7 +90,7 @@ impl Deployment {
 }
 
 impl TreeSpec {
-    /// A number that tells this spec from others. The sizes of pools do not count, because `pando scale` changes them.
+    /// A hash that identifies this spec. The sizes of pools do not count, because `pando scale` changes them.
     pub fn fingerprint(&self) -> u64 {
         let mut spec = self.clone();
         spec.edit_work(&mut |_, work| pool_of(work).into_iter().for_each(|pool| pool.count = 1));
@@ -133,7 +133,7 @@ impl TreeSpec {
     }
 }
 
-/// A template is no such pool, because its `count` is a limit.
+/// Returns `None` for a template too, because its `count` is a limit and not a size.
 fn pool_of(work: &mut Work) -> Option<&mut Pool> {
     if let Work::Pool(pool) = work { Some(pool).filter(|pool| pool.process.parameters().is_none()) } else { None }
 }

@@ -33,14 +33,14 @@ pub enum FileCall {
         child: Path,
         /// The labels that the next spec requires. If the child runs on no such node, one such node tries the download.
         require: BTreeSet<Label>,
-        /// The file.
+        /// The file to download.
         file: ChildFile,
     },
     /// Works like [`Self::Download`] for all files, packages and the image of a process. The nodes also unpack them.
     Prepare {
         /// The child or pool.
         child: Path,
-        /// Its next spec.
+        /// The next spec of the child.
         spec: Arc<ProcessSpec>,
     },
 }

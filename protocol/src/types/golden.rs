@@ -1,12 +1,13 @@
-//! Golden files: the bytes of every type that is sent or kept, so that one build reads what another wrote. For tests.
+//! Golden files for tests. They record the bytes of every type that is sent or stored, so that each build can read what
+//! another one wrote.
 //!
 //! ```text
-//!   samples ──codec──► bytes ──► must be the lines of  v1/Call.hex      one file for each type, one line for each sample
-//!   lines ──codec──► values  ──► must be the samples                    what was written once is read today
-//!   lines ──survey─► variants, options, containers met ──► all of them  a new variant without a sample fails
+//!   samples ──codec──► bytes   must equal the lines of v1/Call.hex, which has one line for each sample
+//!   lines ───codec───► values  must equal the samples, so old data can still be read
+//!   lines ───survey──► shapes  must cover every variant, option and container, so a new variant needs a sample
 //! ```
 //!
-//! The folder is that of [`VERSION`]. Samples that set added fields stand beside the others.
+//! The folder is named after [`VERSION`]. It also holds the samples that set added fields.
 
 mod survey;
 
@@ -24,7 +25,7 @@ use crate::types::codec::{self, ENTRY_LIMIT, VERSION};
 /// The environment variable that lets golden files be written: `append` or `rewrite`.
 pub const SWITCH: &str = "PANDO_GOLDEN";
 
-/// Compares one folder of golden files; [`Self::finish`] tells everything that differs.
+/// Compares one folder of golden files. [`Self::finish`] reports all differences.
 #[derive(Debug)]
 pub struct Golden {
     root: PathBuf,
@@ -37,17 +38,15 @@ pub struct Golden {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Compare,
-    /// Adds what is new; lines that are there stay.
+    /// Adds new lines, and keeps the existing ones.
     Append,
-    /// Makes the files anew.
+    /// Writes the files again from scratch.
     Rewrite,
 }
 
 impl Golden {
-    /// The golden files below `root`, compared, or written as [`SWITCH`] says.
-    ///
-    /// # Panics
-    /// Where [`SWITCH`] says something else.
+    /// Opens the golden files below `root`. They are compared, or written if [`SWITCH`] is set. Panics if that variable
+    /// has an unknown value.
     pub fn open(root: &Path) -> Self {
         let mode = match std::env::var(SWITCH).ok().as_deref() {
             None | Some("") => Mode::Compare,
@@ -63,8 +62,8 @@ impl Golden {
         Self { root: root.to_owned(), mode, names, survey, faults }
     }
 
-    /// Compares values that the codec writes: the file must hold the bytes of these samples and no others, and they must be
-    /// read again as these samples.
+    /// Compares samples with the golden file `name`. The file must hold exactly their encodings, and each line must
+    /// decode to one of the samples.
     pub fn values<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, samples: &[T]) {
         let written = samples.iter().map(|sample| match codec::encode::<ENTRY_LIMIT>(sample) {
             Ok(body) => (shortened(&format!("{sample:?}")), body),
@@ -89,7 +88,8 @@ impl Golden {
         }
     }
 
-    /// Compares bytes of any format, each with a word about it. Returns those of the file, for whoever reads them again.
+    /// Compares bytes of any format, each with a description. Returns the bytes in the file, so that the caller can
+    /// decode them.
     pub fn bytes(&mut self, name: &str, written: &[(String, Vec<u8>)]) -> Vec<Vec<u8>> {
         self.names.insert(format!("{name}.hex"));
         let path = self.folder().join(format!("{name}.hex"));
@@ -114,15 +114,12 @@ impl Golden {
         lines.into_iter().map(|(_, bytes)| bytes).collect()
     }
 
-    /// Enums that have samples for all their variants in another folder of golden files, and here only some.
+    /// Allows these enums to lack samples for some variants, because another folder of golden files covers all of them.
     pub fn surveyed_elsewhere(&mut self, enums: &[&'static str]) {
         self.survey.forget(enums);
     }
 
-    /// Ends the comparison.
-    ///
-    /// # Panics
-    /// Where something differs, with all of it and what to do.
+    /// Ends the comparison. If anything differs, this panics with all differences and with advice.
     pub fn finish(mut self) {
         self.faults.extend(self.survey.gaps());
         for name in entries(&self.folder()).difference(&self.names) {
@@ -146,7 +143,7 @@ impl Golden {
     }
 }
 
-/// The lines of a golden file: a word about each, and the bytes.
+/// The lines of a golden file, each as its description and its bytes.
 fn lines(path: &Path) -> Vec<(String, Vec<u8>)> {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = |(number, line): (usize, &str)| {
@@ -171,7 +168,7 @@ fn entries(folder: &Path) -> BTreeSet<String> {
     found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// The first characters: whoever reads the file shall know what a line is, not all of it.
+/// The beginning of a sample's debug text, which is enough to recognize its line in the file.
 fn shortened(text: &str) -> String {
     text.chars().take(SHOWN).collect()
 }
@@ -189,7 +186,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
     pairs.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
 }
 
-/// Characters of a value's debug text that stand behind its bytes.
+/// The number of characters of a sample's debug text that follow its bytes in the file.
 const SHOWN: usize = 160;
 
 const ADVICE: &str = "What is sent is read by nodes of another build, and what is kept by the next one. So:
@@ -211,7 +208,7 @@ mod tests {
         Two { text: Option<String>, numbers: Vec<i64> },
     }
 
-    // As a later build has it: the same name, a variant more.
+    // The same enum in a later build, with one more variant.
     mod later {
         use super::{Deserialize, Serialize};
 

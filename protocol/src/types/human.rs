@@ -16,13 +16,13 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// [`duration`] of milliseconds.
+/// Works like [`duration`] for a number of milliseconds.
 pub fn millis(millis: u64) -> String {
     duration(Duration::from_millis(millis))
 }
 
-/// How long ago `at` was, both in milliseconds since the Unix epoch. Clocks of two machines differ a little: what lies in the
-/// future by them is `now`.
+/// Describes how long ago `at` was. Both times are milliseconds since the Unix epoch. The clocks of two machines differ
+/// a little, so a time in the future is shown as `now`.
 pub fn ago(at: u64, now: u64) -> String {
     match now.checked_sub(at) {
         None | Some(0) => "now".into(),
@@ -36,20 +36,17 @@ pub fn now() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `count` things of a kind: `1 node`, `3 nodes`.
+/// A number with its noun, such as `1 node` or `3 nodes`.
 pub fn count(count: u64, thing: &str) -> String {
     if count == 1 { format!("1 {thing}") } else { format!("{count} {thing}s") }
 }
 
-/// So many children: `1 child`, `3 children`.
+/// A number of children, such as `1 child` or `3 children`.
 pub fn children(count: usize) -> String {
     if count == 1 { "1 child".into() } else { format!("{count} children") }
 }
 
 /// Reads a duration: `500ms`, `1.5s`, `2m`, `1h30m`, `5 d`, or seconds without a unit.
-///
-/// # Errors
-/// The text is not a duration. The error gives examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let expected = || format!("{text:?} is not a duration: expected something like 500ms, 1.5s, 2m, 1h30m or 7d");
     let nanos = nanos_of(text.trim(), "s").or_else(|| parse_nanos(text)).ok_or_else(expected)?;

@@ -1,4 +1,4 @@
-//! Names and numbers: what people call things, and what the cluster counts.
+//! The names and numbers that identify nodes, trees, children, runs and clients.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,21 +9,21 @@ use std::sync::Arc;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Most bytes in one name.
+/// The most bytes in one name.
 pub const MAX_NAME: usize = 63;
-/// Most names in a path: the tree, its supervisors, and the child.
+/// The most names in a path, which counts the tree, its supervisors and the child.
 pub const MAX_DEPTH: usize = 16;
 
-/// Why a text is no name or path.
+/// Why a text is not a valid name or path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadName {
-    /// The text holds something else than 1 to 63 of `a-z`, `0-9` and `-`.
+    /// The text is not 1 to 63 characters of `a-z`, `0-9` and `-`.
     #[error("{0:?} is not a name: a name is 1 to {MAX_NAME} characters of a-z, 0-9 and -")]
     Name(String),
     /// The text does not begin with `/`, or ends with it.
     #[error("{0:?} is not a path: a path looks like /tree/supervisor/child")]
     Path(String),
-    /// More than [`MAX_DEPTH`] names.
+    /// The path has more than [`MAX_DEPTH`] names.
     #[error("{0:?} has {1} levels: at most {MAX_DEPTH} are allowed")]
     TooDeep(String, usize),
 }
@@ -96,7 +96,7 @@ macro_rules! written_as_text {
     };
 }
 
-/// Takes a text for what it says.
+/// A serde visitor that parses a string into a name or path.
 struct Text<T>(PhantomData<T>);
 
 impl<T: FromStr<Err = BadName>> Visitor<'_> for Text<T> {
@@ -151,7 +151,7 @@ impl ChildId {
     }
 }
 
-/// The place of a supervisor or child in a tree: `/shop/ingest/connection`.
+/// The position of a supervisor or child in a tree, such as `/shop/ingest/connection`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^(/[a-z0-9-]{1,63})+$"))]
 pub struct Path(Arc<str>);
@@ -169,7 +169,8 @@ impl Path {
         Self(["/", tree.as_str()].concat().into())
     }
 
-    /// The path of `id` below this one. Depth is not checked here: specs and texts are, when they are parsed.
+    /// The path of the child `id` below this one. This does not check the depth, which is checked when a spec or text
+    /// is parsed.
     #[inline]
     pub fn child(&self, id: &ChildId) -> Self {
         Self([&self.0, "/", id.as_str()].concat().into())
@@ -187,20 +188,20 @@ impl Path {
         (1..self.0.len()).rev().filter(|at| self.0.as_bytes()[*at] == b'/').map(|cut| &self.0[..cut])
     }
 
-    /// The tree it belongs to.
+    /// The tree to which the path belongs.
     #[inline]
     pub fn tree(&self) -> TreeName {
         let name = self.0[1..].split('/').next().unwrap_or_default();
         TreeName(name.into())
     }
 
-    /// The last name in it.
+    /// The last name in the path.
     #[inline]
     pub fn name(&self) -> &str {
         &self.0[self.ancestors().next().map_or(0, str::len) + 1..]
     }
 
-    /// The number of names in it: 1 for a root.
+    /// The number of names in the path. It is 1 for a root.
     #[inline]
     pub fn depth(&self) -> usize {
         self.0.bytes().filter(|byte| *byte == b'/').count()
@@ -229,7 +230,8 @@ impl FromStr for Path {
         if depth > MAX_DEPTH {
             return Err(BadName::TooDeep(text.chars().take(80).collect(), depth));
         }
-        // Bytes, since each command that a voter reads names a path; texts only to say which name is wrong.
+        // Voters parse a path for each command, so the quick check works on bytes. The slower one only finds the wrong
+        // name.
         if !names.as_bytes().split(|byte| *byte == b'/').all(is_name) {
             names.split('/').try_for_each(check_name)?;
         }
@@ -279,7 +281,8 @@ impl FromStr for ClusterId {
     }
 }
 
-/// Who sends writes, told apart for ten minutes so that a retry applies once. Drawn at random by each client process.
+/// Identifies the sender of writes, so that a retry applies once. Each client process draws a random id, and the
+/// cluster remembers it for ten minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId(pub u128);
 

@@ -7,10 +7,7 @@ use std::path::PathBuf;
 use crate::types::ids::{BadName, Path};
 use crate::types::signal::Signal;
 
-/// Reads the `host:port` at which a node is reached. It does not resolve the host.
-///
-/// # Errors
-/// Nobody could connect to such an address. The error says what to write instead.
+/// Checks the `host:port` at which a node is reached, without resolving the host. The error says what to write instead.
 pub fn address(text: &str) -> Result<String, String> {
     let text = text.trim();
     let refuse = |why: &str| Err(format!("{text:?} {why}"));
@@ -48,10 +45,7 @@ fn is_host_name(host: &str) -> bool {
     !is_mistyped_ip && host.strip_suffix('.').unwrap_or(host).split('.').all(is_label)
 }
 
-/// Reads a path; the leading slash may be left out.
-///
-/// # Errors
-/// It is none.
+/// Reads a path. The leading slash may be left out.
 pub fn path(text: &str) -> Result<Path, String> {
     let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
     let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
@@ -59,9 +53,6 @@ pub fn path(text: &str) -> Result<Path, String> {
 }
 
 /// Reads the name or number of a signal.
-///
-/// # Errors
-/// No signal has it. The error lists the names.
 pub fn signal(text: &str) -> Result<Signal, String> {
     Signal::named(text).ok_or_else(|| {
         let names: Vec<&str> = Signal::names().collect();
@@ -69,10 +60,8 @@ pub fn signal(text: &str) -> Result<Signal, String> {
     })
 }
 
-/// Reads the path of a folder on this machine that may have to be created.
-///
-/// # Errors
-/// The path is empty, or it is [misleading](misleading_path) and no folder has that literal name.
+/// Reads the path of a folder on this machine that may have to be created. A [misleading](misleading_path) path is
+/// refused, unless a folder has that literal name.
 pub fn folder(text: OsString) -> Result<PathBuf, String> {
     let (path, text) = (PathBuf::from(&text), text.to_string_lossy());
     match misleading_path(&text) {

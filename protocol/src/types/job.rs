@@ -14,7 +14,7 @@ pub const SCHEDULED_FOR_VARIABLE: &str = "PANDO_SCHEDULED_FOR";
 pub enum JobAction {
     /// Starts a run now. It is refused while the last run has not ended.
     Run,
-    /// Lets the times of the schedule pass. A run that has begun goes on.
+    /// Skips the times of the schedule until the job is resumed. A run that has begun continues.
     Pause,
     /// Ends a pause. The times that have passed are not made up.
     Resume,
@@ -25,31 +25,31 @@ pub enum JobAction {
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct JobRow {
-    /// The child.
+    /// The path of the job.
     pub path: Path,
-    /// Its cron expression, if it has one.
+    /// The cron expression, if the job has one.
     pub cron: Option<String>,
     /// The time zone of the expression.
     pub zone: Option<String>,
     /// Whether a run has begun, or waits to begin or to be repeated.
     pub active: bool,
-    /// Whether an operator has paused its schedule.
+    /// Whether an operator has paused the schedule.
     pub paused: bool,
-    /// Whether it cannot run, because it or a supervisor above it is down.
+    /// Whether the job cannot run, because it or a supervisor above it is down.
     pub stopped: bool,
-    /// The next time of its schedule. It is missing until the leader has computed it.
+    /// The next time of the schedule. It is missing until the leader has computed it.
     pub next: Option<u64>,
-    /// When its last successful run ended.
+    /// When the last successful run ended.
     pub last_success: Option<u64>,
-    /// How long its last run took, in milliseconds.
+    /// How long the last run took, in milliseconds.
     pub last_duration_ms: Option<u64>,
-    /// Why its last run failed, or why its schedule cannot be planned.
+    /// Why the last run failed, or why the schedule cannot be planned.
     pub problem: Option<String>,
-    /// How often it has succeeded.
+    /// How often the job has succeeded.
     pub succeeded: u64,
-    /// How often it has failed with no retry left.
+    /// How often the job has failed with no retry left.
     pub failed: u64,
-    /// The times that it has skipped, for example because its last run had not ended.
+    /// The number of scheduled times that were skipped, for example because the last run had not ended.
     pub skipped: u64,
 }
 

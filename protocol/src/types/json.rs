@@ -66,13 +66,13 @@ pub struct ClusterJson {
 }
 
 impl ClusterJson {
-    /// The same with these troubles.
+    /// Adds these troubles.
     #[must_use]
     pub fn with_troubles(self, troubles: Vec<Trouble>) -> Self {
         Self { troubles, ..self }
     }
 
-    /// The same with the id of the cluster.
+    /// Adds the id of the cluster.
     #[must_use]
     pub fn with_id(self, id: Option<crate::types::ids::ClusterId>) -> Self {
         Self { id: id.map(|id| id.to_string()), ..self }
@@ -143,7 +143,7 @@ pub struct EventJson {
     cluster_time_ms: u64,
     /// Milliseconds since the Unix epoch.
     at: u64,
-    /// A stable word, such as `child_exited`.
+    /// The stable name of the kind of event, such as `child_exited`.
     kind: String,
     path: Option<Path>,
     node: Option<NodeName>,
@@ -184,16 +184,16 @@ impl LogJson {
     }
 }
 
-/// What was sent.
+/// The result of sending messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SentJson {
     /// The mailbox.
     pub path: Path,
     /// The id of a single message. It is `null` for several.
     pub id: Option<String>,
-    /// How many messages are new.
+    /// The number of new messages.
     pub accepted: u64,
-    /// How many were known by their ids already, and were not sent again.
+    /// The number of messages whose ids the mailbox already knew. They were not sent again.
     pub known: u64,
     /// The states of the known messages. It is left out if there are none.
     #[serde(skip_serializing_if = "has_no_duplicates")]
@@ -229,9 +229,9 @@ pub struct MessageJson {
     #[serde(flatten)]
     #[schema(inline)]
     row: MessageRow,
-    /// Its key.
+    /// The key of the message.
     key: Option<String>,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// When the message expires, in milliseconds since the Unix epoch.
     expires: Option<u64>,
 }
 
@@ -256,13 +256,13 @@ pub struct DeadLetterJson {
     #[serde(flatten)]
     #[schema(inline)]
     row: DeadLetterRow,
-    /// Its key.
+    /// The key of the message.
     key: Option<String>,
-    /// The state that it met, if there was one and it is UTF-8.
+    /// The state that the key had when the message failed, if it is UTF-8.
     state: Option<String>,
-    /// The state that it met, if it is not UTF-8.
+    /// That state as base64, if it is not UTF-8.
     state_base64: Option<String>,
-    /// Its expiry, in milliseconds since the Unix epoch.
+    /// The expiry of the message, in milliseconds since the Unix epoch.
     expires: Option<u64>,
 }
 
@@ -288,8 +288,8 @@ impl From<DeadLetterRow> for DeadLetterJson {
 /// A token that was just created.
 #[derive(Serialize, ToSchema)]
 pub struct NewTokenJson {
-    /// Its name.
+    /// The name of the token.
     pub name: TokenName,
-    /// Its secret, which is shown only this once.
+    /// The secret of the token, which is shown only this once.
     pub token: String,
 }

@@ -12,10 +12,7 @@ use crate::types::schedule::{MAX_DELAY, SendTime};
 /// The most bytes in a key.
 pub const MAX_KEY: usize = 256;
 
-/// Checks a key.
-///
-/// # Errors
-/// The rest of a sentence about a message, which says what is wrong.
+/// Checks the key of a message. The error completes a sentence about that message.
 pub fn check_key(key: &str) -> Result<(), String> {
     if key.is_empty() {
         return Err("its key is empty: give it a key, or leave the key out".into());
@@ -29,10 +26,7 @@ pub fn check_key(key: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the time after which a message expires.
-///
-/// # Errors
-/// The rest of a sentence about a message, which says what is wrong.
+/// Checks the time after which a message expires. The error completes a sentence about that message.
 pub fn check_expiry(expires: Duration) -> Result<(), String> {
     if expires.is_zero() || expires > MAX_DELAY {
         return Err("its expiry must be more than zero and at most ten years".into());
@@ -40,7 +34,7 @@ pub fn check_expiry(expires: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// A request to send messages, with everything that the older requests cannot say.
+/// A request to send messages, with the options that the older requests lack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Sending {
@@ -48,7 +42,7 @@ pub struct Sending {
     pub to: Path,
     /// The messages. All of them are accepted, or none.
     pub messages: Vec<NewMessage>,
-    /// Who gets the reply, by the name in its certificate. That needs exactly one message.
+    /// The client that gets the reply, by the name in its certificate. That needs exactly one message.
     pub asks: Option<NodeName>,
     /// When the messages are due. `None` enqueues them at once.
     pub when: Option<SendTime>,
@@ -66,34 +60,32 @@ impl Sending {
 
 /// The released [`NewMessage`] cannot gain fields, so reserved headers carry its key and its expiry to the mailbox.
 impl NewMessage {
-    /// Gives it a key. Messages with the same key run one at a time and in order, and share a state.
+    /// Gives the message a key. Messages with the same key run one at a time and in order, and share a state.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<String>) -> Self {
         self.headers.insert(KEY.into(), key.into());
         self
     }
 
-    /// Makes it a dead letter if it waits for a worker this long after it was enqueued.
+    /// Makes the message a dead letter if it still waits for a worker this long after it was enqueued.
     #[must_use]
     pub fn expiring_after(mut self, time: Duration) -> Self {
         self.headers.insert(EXPIRES_AFTER.into(), time.as_nanos().div_ceil(1_000_000).to_string());
         self
     }
 
-    /// Its key.
+    /// The key of the message.
     pub fn key(&self) -> Option<&str> {
         self.headers.get(KEY).map(String::as_str)
     }
 
-    /// Whether only version 7 of the rules can take it.
+    /// Whether the message has a key or an expiry. Such a message needs version 7 of the rules.
     pub fn has_key_or_expiry(&self) -> bool {
         self.headers.contains_key(KEY) || self.headers.contains_key(EXPIRES_AFTER)
     }
 
-    /// Removes its key and its expiry from its headers, and returns them.
-    ///
-    /// # Errors
-    /// The rest of a sentence about the message, which says what is wrong with them or with a header.
+    /// Removes the key and the expiry from the headers, and returns them. Fails if one of them is invalid, or if
+    /// another header is reserved. The error completes a sentence about the message.
     pub fn take_key_and_expiry(&mut self) -> Result<(Option<String>, Option<Duration>), String> {
         if self.headers.is_empty() {
             return Ok((None, None));
@@ -118,9 +110,9 @@ impl NewMessage {
 pub struct Marks {
     /// The key.
     pub key: Option<String>,
-    /// The state that the message meets, or that a dead letter has met.
+    /// The current state of the key. For a dead letter, this is the state at the time of its failure.
     pub state: Option<Payload>,
-    /// When it expires, in milliseconds since the Unix epoch. Only a row has this.
+    /// When the message expires, in milliseconds since the Unix epoch. Only a row has this.
     pub expires: Option<u64>,
 }
 
@@ -153,7 +145,7 @@ impl Marks {
     }
 }
 
-/// What the state of a key counts against `max_bytes`.
+/// The bytes that the state of a key counts against `max_bytes`.
 pub fn state_weight(key: &str, state: &Payload) -> u64 {
     (key.len() + state.len()) as u64 + MESSAGE_OVERHEAD
 }
@@ -165,26 +157,26 @@ pub fn state_weight(key: &str, state: &Payload) -> u64 {
 pub struct KeyRow {
     /// The key.
     pub key: String,
-    /// The length of its state. It is `None` if the key has no state.
+    /// The length of the key's state. It is `None` if the key has no state.
     pub bytes: Option<u64>,
-    /// Its state as text. This is only the beginning, unless whole states were requested.
+    /// The state as text. This is only the beginning, unless whole states were requested.
     pub state: String,
-    /// Its whole state as base64, if whole states were requested and it is not UTF-8.
+    /// The whole state as base64, if whole states were requested and the state is not UTF-8.
     pub state_base64: Option<String>,
-    /// Its messages that wait or are in flight.
+    /// The number of messages with this key that wait or are in flight.
     pub messages: u64,
     /// The id of the dead letter that holds the key.
     pub held_by: Option<String>,
 }
 
-/// The keys of a mailbox in numbers.
+/// Counts of the keys in a mailbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct KeySummary {
     /// The keys that have state.
     pub states: u64,
-    /// What their state counts against `max_bytes`.
+    /// The bytes that all states count against `max_bytes`.
     pub state_bytes: u64,
     /// The messages that wait behind another message of their key.
     pub behind: u64,

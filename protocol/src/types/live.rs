@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::spec::ResourceLimits;
 
-/// What a node says about one of its runs.
+/// The status that a node reports for one of its runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct LiveRun {
     /// The last `STATUS=` that the child sent.
     pub status: Option<String>,
-    /// Whether it has sent `RELOADING=1`, and no `READY=1` since.
+    /// Whether the child has sent `RELOADING=1`, and no `READY=1` since.
     pub reloading: bool,
-    /// Whether it has sent `STOPPING=1`.
+    /// Whether the child has sent `STOPPING=1`.
     pub stopping: bool,
-    /// How often it has sent `RELOADING=1`. It is `None` if the child has no `$NOTIFY_SOCKET`.
+    /// How often the child has sent `RELOADING=1`. It is `None` if the child has no `$NOTIFY_SOCKET`.
     pub reloads: Option<u64>,
-    /// What it uses. It is `None` if the query did not ask for that.
+    /// The resources that the run uses. It is `None` if the query did not ask for them.
     pub usage: Option<ResourceUsage>,
 }
 
@@ -30,7 +30,7 @@ impl LiveRun {
     }
 }
 
-/// What all processes of a run use together.
+/// The resources that all processes of a run use together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct ResourceUsage {

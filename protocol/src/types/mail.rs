@@ -1,4 +1,4 @@
-//! Messages for workers: what is sent, handed out and settled, and what people see of it. See `docs/design.md#mailboxes`.
+//! Messages for workers: how they are sent, delivered, settled and shown. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sender ── NewMessage ──► mailbox ── Hand ──► runner ── worker::ToWorker ──► worker
@@ -24,19 +24,19 @@ use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::schedule::ScheduleRow;
 pub use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 
-/// Most bytes in the payload of a message, or in a reply.
+/// The most bytes in the payload of a message, or in a reply.
 pub const MAX_PAYLOAD: usize = 1 << 20;
-/// Most bytes in the headers of a message, names and values together.
+/// The most bytes in the headers of a message, names and values together.
 pub const MAX_HEADERS: usize = 16 << 10;
-/// Most bytes in the id of a message.
+/// The most bytes in the id of a message.
 pub const MAX_MESSAGE_ID: usize = 256;
-/// What a message counts against bounds of bytes beyond its payload, headers and id.
+/// The bytes that a message counts against size limits in addition to its payload, headers and id.
 pub const MESSAGE_OVERHEAD: u64 = 128;
-/// Most bytes of a worker's own word about a failure.
+/// The most bytes in the error text that a worker reports for a failure.
 pub const MAX_FAILURE: usize = 4 << 10;
-/// Most messages in one request.
+/// The most messages in one request.
 pub const MAX_BATCH: usize = 10_000;
-/// Most bytes of messages in one request: with it, no request comes near the bound of a frame.
+/// The most bytes of messages in one request. This keeps every request well below the size limit of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// A [`Hand`] has this header if its message may have run before. The runner turns it into a field of the line.
 /// Neither `--header` nor an HTTP header can have this name, and the cluster refuses it from other senders.
@@ -48,7 +48,7 @@ pub const UNKNOWN_MESSAGE: &str = "knows no message";
 /// The text is part of the released wire format, and must never change.
 pub const FINISHED_MESSAGE: &str = "has finished message";
 
-/// Bytes that nobody but sender and worker reads.
+/// The content of a message, reply or state. Pando does not interpret it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Payload(Arc<[u8]>);
 
@@ -58,12 +58,12 @@ impl Payload {
         &self.0
     }
 
-    /// How many.
+    /// The number of bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// As text where they are UTF-8, else as base64.
+    /// The bytes as text if they are UTF-8, or else as base64.
     pub fn shown(&self) -> Shown {
         match std::str::from_utf8(&self.0) {
             Ok(text) => Shown::Text(text.to_owned()),
@@ -71,20 +71,17 @@ impl Payload {
         }
     }
 
-    /// As base64 (RFC 4648, with padding).
+    /// The bytes as base64 (RFC 4648, with padding).
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.0)
     }
 
-    /// The bytes that a base64 text (RFC 4648, with padding) says.
-    ///
-    /// # Errors
-    /// A text that is no base64; in words.
+    /// Decodes a base64 text (RFC 4648, with padding).
     pub fn from_base64(text: &str) -> Result<Self, String> {
         STANDARD.decode(text).map(Into::into).map_err(|error| format!("this is not base64: {error}"))
     }
 
-    /// Whether there are none.
+    /// Whether the payload has no bytes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -93,9 +90,9 @@ impl Payload {
 /// Bytes in a form that fits into JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shown {
-    /// They are text.
+    /// The bytes are UTF-8, and this is their text.
     Text(String),
-    /// They are none: base64 (RFC 4648, with padding).
+    /// The bytes are not UTF-8, and this is their base64 (RFC 4648, with padding).
     Base64(String),
 }
 
@@ -149,13 +146,13 @@ pub type Headers = BTreeMap<String, String>;
 /// A message as it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMessage {
-    /// The producer's own name for it: another message of this id is taken for the same one, as long as this one is known and
-    /// ten minutes after it is done. `None`: the mailbox names it, and every send is another message. 1 to [`MAX_MESSAGE_ID`] bytes, not
-    /// beginning with `#`.
+    /// The sender's own id for the message. The mailbox treats another message with this id as a duplicate while it has
+    /// this one, and for ten minutes after this one is done. With `None`, the mailbox assigns an id, and every send is
+    /// a new message. An id has 1 to [`MAX_MESSAGE_ID`] bytes, and does not begin with `#`.
     pub id: Option<Arc<str>>,
-    /// Small texts beside the payload; at most [`MAX_HEADERS`] bytes.
+    /// The headers, with at most [`MAX_HEADERS`] bytes.
     pub headers: Headers,
-    /// At most [`MAX_PAYLOAD`] bytes.
+    /// The payload, with at most [`MAX_PAYLOAD`] bytes.
     pub payload: Payload,
 }
 
@@ -165,7 +162,7 @@ impl NewMessage {
         Self { id: None, headers: Headers::new(), payload: payload.into() }
     }
 
-    /// What it counts against bounds of bytes.
+    /// The bytes that the message counts against size limits.
     pub fn weight(&self) -> u64 {
         let headers: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let id = self.id.as_ref().map_or(0, |id| id.len());
@@ -173,16 +170,16 @@ impl NewMessage {
     }
 }
 
-/// What became of messages that were sent. In the order of the request, new ones have the numbers from `first` on, by one.
+/// The result of sending messages. The new ones get consecutive numbers from `first` on, in the order of the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
     /// The number of the first new message in its mailbox.
     pub first: u64,
-    /// How many are new.
+    /// The number of new messages.
     pub accepted: u64,
-    /// Those that were known by their id already, and were not sent again.
+    /// The messages whose ids the mailbox already knew. They were not sent again.
     pub known: Vec<Known>,
-    /// What has become of the known ones. All counts are zero before version 4 of the rules.
+    /// The states of the known messages. All counts are zero before version 4 of the rules.
     #[serde(default, with = "added::SentDuplicates")]
     pub duplicates: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
@@ -194,15 +191,15 @@ pub struct Sent {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Duplicates {
-    /// How many wait for a worker.
+    /// The number of messages that wait for a worker.
     pub waiting: u64,
-    /// How many are held by workers.
+    /// The number of messages that workers hold.
     pub in_flight: u64,
-    /// How many are done.
+    /// The number of messages that are done.
     pub done: u64,
-    /// How many are dead letters.
+    /// The number of messages that are dead letters.
     pub dead: u64,
-    /// How many are scheduled for later.
+    /// The number of messages that are scheduled for later.
     #[serde(default, with = "added::ScheduledDuplicates")]
     pub scheduled: u64,
 }
@@ -217,27 +214,27 @@ impl std::ops::AddAssign for Duplicates {
     }
 }
 
-/// A message that was known already.
+/// A sent message whose id the mailbox already knew.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// Its place in the request, from 0.
+    /// The position of the message in the request, from 0.
     pub index: u32,
-    /// Its number in its mailbox.
+    /// The number of the earlier message in its mailbox.
     pub number: u64,
 }
 
-/// Which dead letters are meant: those that every part says.
+/// A filter for dead letters. A letter must match all fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Letters {
-    /// Only these; empty: all.
+    /// The ids to select. An empty list selects all ids.
     pub ids: Vec<String>,
-    /// Only those that died so.
+    /// Selects the letters with this cause.
     pub cause: Option<DeathKind>,
-    /// Only those whose last attempt was by this worker.
+    /// Selects the letters whose last attempt ran on this worker.
     pub worker: Option<Path>,
-    /// Only those that have been dead for at least this long.
+    /// Selects the letters that have been dead for at least this long.
     pub older_than: Option<Duration>,
-    /// Only those with this text in an error of theirs.
+    /// Selects the letters with this text in one of their errors.
     pub text: Option<String>,
 }
 
@@ -246,25 +243,25 @@ pub struct Letters {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum DeathKind {
-    /// It was charged with as many attempts as its mailbox allows.
+    /// The message used up the attempts that its mailbox allows.
     Attempts,
-    /// It was accused of the loss of as many nodes as its mailbox allows.
+    /// The message was in flight during as many node losses as its mailbox allows.
     NodeLosses,
-    /// A worker said that it can never be handled.
+    /// A worker reported that the message can never be handled.
     Rejected,
-    /// Its mailbox was taken out of its tree, and an operator had what was in it kept.
+    /// The mailbox was removed from its tree, and an operator chose to keep its messages.
     Closed,
-    /// It still waited for a worker when its expiry had passed.
+    /// The message still waited for a worker when it expired.
     Expired,
 }
 
 impl DeathKind {
-    /// The kinds of the second release. Its length is part of its type, so it cannot grow: see [`Self::KNOWN`].
+    /// The kinds of the second release. The length of this array cannot change, so prefer [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed];
     /// Every kind that this build knows, in order.
     pub const KNOWN: &[Self] = &[Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed, Self::Expired];
 
-    /// The stable word for it.
+    /// The stable name of the kind.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Attempts => "attempts",
@@ -282,38 +279,39 @@ impl fmt::Display for DeathKind {
     }
 }
 
-/// What becomes of messages whose mailbox a change takes away.
+/// What happens to the messages of a mailbox that a change removes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Leftover {
-    /// The change is refused while there are any.
+    /// The change is refused while the mailbox has messages.
     #[default]
     Refuse,
-    /// They become dead letters of a closed mailbox, and are kept.
+    /// The messages become dead letters of a closed mailbox.
     DeadLetter,
-    /// They are purged, dead letters too.
+    /// The messages and the dead letters are purged.
     Purge,
 }
 
-/// A message in the hands of a runner.
+/// One delivery of a message to the runner of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hand {
-    /// From 1, by one, in each session: whoever has seen a higher one has seen this one.
+    /// The number of the delivery. Each session counts from 1 without gaps, so a runner that has a higher number also
+    /// has this one.
     pub number: u64,
-    /// The worker it is for.
+    /// The worker that gets the message.
     pub worker: Path,
-    /// The run that it is for.
+    /// The run of that worker.
     pub incarnation: Incarnation,
-    /// Its id.
+    /// The id of the message.
     pub id: String,
-    /// The attempt of this life, from 1: charged ones before it, and this one.
+    /// The number of charged attempts since the message was sent or last redriven, plus one.
     pub attempt: u32,
-    /// The life, from 1: one more with each redrive.
+    /// The number of times that the message was redriven, plus one.
     pub life: u32,
-    /// Whether somebody waits for the reply: nobody keeps another one.
+    /// Whether a sender waits for the reply. Otherwise the reply is dropped.
     pub asks: bool,
-    /// Its headers.
+    /// The headers of the message.
     pub headers: Headers,
-    /// Its payload.
+    /// The payload of the message.
     pub payload: Payload,
 }
 
@@ -323,23 +321,23 @@ impl Hand {
         Self { attempt: 0, headers: Headers::new(), payload: Payload::default(), ..self }
     }
 
-    /// Whether the runner must return it as [`Word::Untouched`].
+    /// Whether this delivery is a probe, which the runner must return as [`Word::Untouched`].
     pub fn is_probe(&self) -> bool {
         self.attempt == 0
     }
 }
 
-/// What a worker, or its runner for it, says of a message that it holds.
+/// The outcome of a delivery, as the worker or its runner reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
-    /// The number of its [`Hand`].
+    /// The number of the [`Hand`].
     pub hand: u64,
-    /// What it says.
+    /// The outcome.
     pub word: Word,
 }
 
 impl Settlement {
-    /// The bytes that it takes at most where it waits or is on its way.
+    /// An upper bound of the bytes that the settlement takes in a queue or on the network.
     pub fn weight(&self) -> usize {
         let said = match &self.word {
             Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
@@ -351,48 +349,49 @@ impl Settlement {
     }
 }
 
-/// What a settlement weighs beside its reply or error: more than it takes on its way.
+/// The bytes that a settlement counts beside its reply or error. This is more than its encoding needs.
 const SETTLEMENT_OVERHEAD: usize = 64;
 
 /// How a worker settles a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Word {
-    /// It is handled.
+    /// The message is handled.
     Done {
-        /// For whoever asked; at most [`MAX_PAYLOAD`] bytes.
+        /// The reply for the sender, with at most [`MAX_PAYLOAD`] bytes.
         reply: Option<Payload>,
     },
-    /// It could not be handled: the message is charged.
+    /// The handler failed, and an attempt is charged to the message.
     Failed {
-        /// Why; at most [`MAX_FAILURE`] bytes.
+        /// The error text, with at most [`MAX_FAILURE`] bytes.
         error: String,
     },
-    /// It can never be handled: set aside at once.
+    /// The message can never be handled, and becomes a dead letter at once.
     Rejected {
-        /// Why; at most [`MAX_FAILURE`] bytes.
+        /// The error text, with at most [`MAX_FAILURE`] bytes.
         error: String,
     },
-    /// It was not worked on: another worker gets it.
+    /// The worker returned the message without working on it. Another worker gets it.
     Returned,
-    /// The worker never saw it: it waited for its turn at the node for too long.
+    /// The worker never saw the message, because it waited too long on the node or was a probe.
     Untouched,
     /// Like [`Self::Done`], with a change of state or with follow-ups. It needs version 7 of the rules.
     DoneWith(Box<Effects>),
     /// Like [`Self::Failed`], but the worker chooses the retry delay. It needs version 7 of the rules.
     RetryAfter {
-        /// Why; at most [`MAX_FAILURE`] bytes.
+        /// The error text, with at most [`MAX_FAILURE`] bytes.
         error: String,
-        /// The delay.
+        /// The delay before the next attempt.
         after: Duration,
     },
 }
 
-/// What a worker is ready for.
+/// How a worker wants to receive messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
-    /// Whether it says when it starts to work on a message. If not, it gets one at a time, and getting it is starting it.
+    /// Whether the worker reports when it starts a message. If not, it gets one message at a time, which counts as
+    /// started on delivery.
     pub starts: bool,
-    /// Most messages that it asks to hold at once, at least 1; its mailbox may allow less.
+    /// The most messages that the worker wants to hold at once, at least 1. Its mailbox may allow fewer.
     pub prefetch: u32,
 }
 
@@ -400,56 +399,58 @@ pub struct Readiness {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MailboxRow {
-    /// The worker or pool that it belongs to.
+    /// The worker or pool that owns the mailbox.
     pub path: Path,
-    /// Messages that were taken in, ever. `enqueued = done + dead + waiting + in_flight + purged`.
+    /// The number of messages that were ever enqueued. `enqueued = done + dead + waiting + in_flight + purged`.
     pub enqueued: u64,
-    /// Handled.
+    /// The number of messages that were handled.
     pub done: u64,
-    /// Dead letters now.
+    /// The current number of dead letters.
     pub dead: u64,
-    /// To be handed out, those in a delay or waiting for a verdict included.
+    /// The number of messages that wait for delivery, including `delayed` and `undecided`.
     pub waiting: u64,
-    /// Held by workers.
+    /// The number of messages that workers hold.
     pub in_flight: u64,
-    /// Purged by operators.
+    /// The number of messages that operators have purged.
     pub purged: u64,
-    /// Of the waiting ones, those in a retry delay or a redrive's turn.
+    /// The number of waiting messages that are in a retry delay, or wait for their turn in a redrive.
     pub delayed: u64,
-    /// Of the waiting ones, those that wait until it is known whether their worker also dies without them.
+    /// The number of waiting messages that are held back until Pando knows whether their worker also crashes without
+    /// them.
     pub undecided: u64,
-    /// Of the waiting ones, those that are kept apart from others, because they may crash workers or nodes.
+    /// The number of waiting messages that are delivered apart from others, because they may crash workers or nodes.
     pub suspects: u64,
-    /// Attempts that messages were charged with.
+    /// The number of attempts that were charged to messages.
     pub charged: u64,
-    /// Hand-outs beyond the first of each life.
+    /// The number of repeated deliveries. The first delivery after a send or a redrive does not count.
     pub redelivered: u64,
-    /// Ids of messages that were done or purged and were forgotten before ten minutes, for want of room.
+    /// The number of ids of done or purged messages that were forgotten within ten minutes, because too many were
+    /// stored.
     pub ids_forgotten: u64,
     /// Bytes that count against `max_bytes`, dead letters included.
     pub bytes: u64,
-    /// The bound of messages, dead letters included.
+    /// The limit on the number of messages, dead letters included.
     pub max_messages: u64,
-    /// The bound of bytes.
+    /// The limit on the bytes in the mailbox.
     pub max_bytes: u64,
     /// Milliseconds of cluster time since the oldest waiting message was enqueued.
     pub oldest_ms: Option<u64>,
-    /// Messages taken in during the last 60 s.
+    /// The number of messages that were enqueued during the last 60 s.
     pub enqueued_per_minute: u64,
     /// Messages done during the last 60 s.
     pub done_per_minute: u64,
-    /// Whether an operator paused it: nothing is handed out.
+    /// Whether an operator has paused the mailbox, so that nothing is delivered.
     pub paused: bool,
-    /// Whether its worker is gone from the tree: only dead letters are left.
+    /// Whether the worker was removed from the tree, so that only dead letters are left.
     pub closed: bool,
-    /// Why nothing flows, where nothing does though messages wait.
+    /// The reason why nothing is delivered although messages wait.
     pub blocked: Option<String>,
-    /// Its workers.
+    /// The workers of the mailbox.
     pub workers: Vec<WorkerRow>,
     /// Messages that are not due yet. They count towards the limits, but not as enqueued or waiting.
     #[serde(default, with = "added::RowScheduled")]
     pub scheduled: u64,
-    /// Its cron schedules.
+    /// The cron schedules of the mailbox.
     #[serde(default, with = "added::RowSchedules")]
     pub schedules: Vec<ScheduleRow>,
 }
@@ -460,19 +461,19 @@ pub struct MailboxRow {
 pub struct WorkerRow {
     /// The worker.
     pub path: Path,
-    /// Where it runs; `None` while it is not ready for messages.
+    /// The node of the worker. It is `None` while the worker is not ready for messages.
     pub node: Option<NodeName>,
-    /// Its run.
+    /// The current run of the worker.
     pub incarnation: Option<Incarnation>,
-    /// Messages that it holds.
+    /// The number of messages that the worker holds.
     pub in_flight: u64,
-    /// Messages that it may hold.
+    /// The most messages that the worker may hold.
     pub prefetch: u32,
-    /// Messages that it has done.
+    /// The number of messages that the worker has handled.
     pub done: u64,
-    /// Different messages that it failed or crashed on since its last success.
+    /// The number of different messages on which the worker has failed or crashed since its last success.
     pub streak: u32,
-    /// Whether it is sick. It then gets one message at a time, with pauses.
+    /// Whether the worker is sick. It then gets one message at a time, with pauses.
     pub sick: bool,
 }
 
@@ -480,55 +481,55 @@ pub struct WorkerRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MessageRow {
-    /// Its id.
+    /// The id of the message.
     pub id: String,
-    /// Its number. Later messages have higher numbers.
+    /// The number of the message in its mailbox. Later messages have higher numbers.
     pub number: u64,
-    /// Its mailbox.
+    /// The mailbox of the message.
     pub mailbox: Path,
-    /// Where it is.
+    /// Whether the message waits, is delayed or is in flight.
     pub state: MessageState,
-    /// Its life, from 1.
+    /// The number of times that the message was redriven, plus one.
     pub life: u32,
-    /// The attempts of this life that were charged to it.
+    /// The number of charged attempts since the message was sent or last redriven.
     pub charged: u32,
-    /// When it was enqueued, in milliseconds since the Unix epoch.
+    /// When the message was enqueued, in milliseconds since the Unix epoch.
     pub enqueued: u64,
-    /// Its headers, if whole messages were requested.
+    /// The headers, if whole messages were requested.
     #[cfg_attr(feature = "json", schema(value_type = BTreeMap<String, String>))]
     pub headers: Headers,
-    /// Its payload as text. Only the beginning, unless whole messages were requested.
+    /// The payload as text. This is only the beginning, unless whole messages were requested.
     pub payload: String,
-    /// Its whole payload as base64, if it is not UTF-8.
+    /// The whole payload as base64, if it is not UTF-8.
     pub payload_base64: Option<String>,
-    /// The length of its payload.
+    /// The length of the payload.
     pub bytes: u64,
-    /// Its recorded attempts, the oldest first, if whole messages were requested.
+    /// The recorded attempts, the oldest first, if whole messages were requested.
     pub attempts: Vec<AttemptRow>,
     /// The number of attempts whose records were dropped.
     pub attempts_left_out: u32,
-    /// If it is scheduled: when it is due, in milliseconds since the Unix epoch.
+    /// When a scheduled message is due, in milliseconds since the Unix epoch.
     #[serde(default, with = "added::MessageDue")]
     pub due: Option<u64>,
 }
 
 impl MessageRow {
-    /// Its position in a list of scheduled messages.
+    /// The sort key of the message in a list of scheduled messages.
     pub fn due_position(&self) -> (u64, u64) {
         (self.due.unwrap_or_default(), self.number)
     }
 }
 
-/// Where a message is.
+/// The state of a message that is neither done nor dead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum MessageState {
-    /// It waits for a worker.
+    /// The message waits for a worker.
     Waiting,
-    /// It is scheduled, or it waits for the end of a retry delay or for its turn in a redrive.
+    /// The message is scheduled, or it waits for the end of a retry delay or for its turn in a redrive.
     Delayed,
-    /// A worker or its node holds it.
+    /// A worker or its node holds the message.
     InFlight,
 }
 
@@ -536,34 +537,34 @@ pub enum MessageState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct DeadLetterRow {
-    /// Its id.
+    /// The id of the message.
     pub id: String,
-    /// Its number in its mailbox.
+    /// The number of the message in its mailbox.
     pub number: u64,
-    /// Its mailbox.
+    /// The mailbox of the message.
     pub mailbox: Path,
-    /// The life in which it died.
+    /// The number of times that the message had been redriven, plus one.
     pub life: u32,
-    /// Why it is dead.
+    /// Why the message is a dead letter.
     pub cause: DeathKind,
-    /// One sentence.
+    /// The reason as a sentence.
     pub why: String,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// When the message became a dead letter, in milliseconds since the Unix epoch.
     pub died: u64,
-    /// When it was enqueued, in milliseconds since the Unix epoch.
+    /// When the message was enqueued, in milliseconds since the Unix epoch.
     pub enqueued: u64,
-    /// Its headers.
+    /// The headers of the message.
     #[cfg_attr(feature = "json", schema(value_type = BTreeMap<String, String>))]
     pub headers: Headers,
-    /// Its payload as text; empty in a list that was asked for without payloads.
+    /// The payload as text. It is empty in a list that was requested without payloads.
     pub payload: String,
-    /// Its payload as base64, where it is no text.
+    /// The payload as base64, if it is not UTF-8.
     pub payload_base64: Option<String>,
-    /// Its bytes.
+    /// The length of the payload.
     pub bytes: u64,
-    /// The attempts that are kept, those of former lives included, the oldest first: of each life the first and the newest.
+    /// The recorded attempts, the oldest first. If there are many, only the first and the newest ones are stored.
     pub attempts: Vec<AttemptRow>,
-    /// Attempts that are not kept any more.
+    /// The number of attempts whose records were dropped.
     pub attempts_left_out: u32,
 }
 
@@ -571,29 +572,29 @@ pub struct DeadLetterRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct AttemptRow {
-    /// The life it belongs to.
+    /// The number of times that the message had been redriven before this attempt, plus one.
     pub life: u32,
     /// The worker.
     pub worker: Path,
-    /// Where it ran.
+    /// The node of the worker.
     pub node: NodeName,
-    /// Its run.
+    /// The run of the worker.
     pub incarnation: Incarnation,
-    /// When it was handed out, in milliseconds since the Unix epoch.
+    /// When the message was delivered, in milliseconds since the Unix epoch.
     pub began: u64,
-    /// When it ended, in milliseconds since the Unix epoch.
+    /// When the attempt ended, in milliseconds since the Unix epoch.
     pub ended: u64,
-    /// How it ended.
+    /// How the attempt ended.
     pub how: AttemptEnd,
-    /// The class of the run's ending, where that ended it.
+    /// The class of the worker's exit, if that exit ended the attempt.
     pub class: Option<CauseClass>,
-    /// One sentence.
+    /// The outcome as a sentence.
     pub why: String,
-    /// The last lines of the run's standard error, where its ending ended the attempt.
+    /// The last lines of the worker's standard error, if its exit ended the attempt.
     pub stderr: String,
-    /// Whether it counts toward `max_attempts`.
+    /// Whether the attempt counts toward `max_attempts`.
     pub charged: bool,
-    /// Who paid, or why nobody did, in words.
+    /// A text that says whether the message or a restart budget was charged, or why neither was.
     pub payer: String,
 }
 
@@ -602,14 +603,14 @@ pub struct AttemptRow {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum AttemptEnd {
-    /// The worker's run ended while it worked on it.
+    /// The worker's run ended while it worked on the message.
     Crashed,
-    /// The worker said that it failed.
+    /// The worker reported a failure.
     Failed,
-    /// The worker said that it can never be handled.
+    /// The worker reported that the message can never be handled.
     Rejected,
-    /// The node was lost while it was held there.
+    /// The node was lost while it held the message.
     NodeLost,
-    /// It was given back, or its worker was stopped.
+    /// The worker returned the message, or was stopped.
     Returned,
 }

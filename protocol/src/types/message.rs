@@ -1,6 +1,6 @@
-//! What clients ask of a node, and what they get.
+//! The requests that clients send to a node, and its answers.
 //!
-//! Which role may ask what is decided by the node that is asked, `pando-node`'s `api::permissions`.
+//! The node decides which role may send which request, in `node/api/src/permissions.rs`.
 //!
 //! A client opens one stream for each request: one [`Call`] frame, then one [`Answer`], in parts if it is long. [`Call::Events`] and
 //! [`Call::Logs`] answer with many frames, until the stream is finished.
@@ -31,14 +31,15 @@ pub const PREVIOUS_ALPN: &[u8] = b"pando/1";
 /// The versions that this build speaks, the preferred one first. Any other is refused before a byte of it is read.
 pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 
-/// The ALPNs to which whoever accepts QUIC agrees, ours first. The others only so that it can say which versions meet when it
-/// closes the connection: a handshake that fails tells no version. A peer of a version beyond these fails in it all the same.
+/// The ALPNs that a node accepts on QUIC, its own first. It accepts foreign versions only to name both versions when it
+/// closes the connection, which a failed handshake could not do. A version beyond this list still fails in the
+/// handshake.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
     SPOKEN.into_iter().map(Vec::from).chain(others.filter(|other| !SPOKEN.contains(&other.as_slice()))).collect()
 }
 
-/// Versions of the protocol that are answered in words. More cost a comparison each, for each handshake.
+/// The number of protocol versions that get an explanation. Each one costs a comparison in every handshake.
 const VERSIONS_TO_ANSWER: u8 = 64;
 
 /// The first byte on every stream of a connection.
@@ -47,14 +48,14 @@ const VERSIONS_TO_ANSWER: u8 = 64;
 pub enum Channel {
     /// A client's request: one [`Call`].
     Client = 1,
-    /// A runner's session: [`crate::session::RunnerWord`]s one way, [`crate::session::LeaderWord`]s the other. All but beats and
-    /// messages.
+    /// A runner's session, with [`crate::session::RunnerWord`]s one way and [`crate::session::LeaderWord`]s the other.
+    /// Beats and messages for workers have their own channels.
     Session = 2,
-    /// Raft, one append stream.
+    /// One stream of Raft's appends.
     RaftAppend = 3,
-    /// Raft, one request.
+    /// One request of Raft.
     RaftCall = 4,
-    /// Between nodes: one request.
+    /// One request between nodes.
     Peer = 5,
     /// A runner's beats, and their answers.
     Lease = 6,
@@ -84,7 +85,8 @@ impl Channel {
         .find(|channel| *channel as u8 == byte)
     }
 
-    /// Of what waits for a connection, streams of a higher rank go first. A beat that waited behind messages would cost a lease.
+    /// The send priority of the channel's streams. A higher rank goes first, because a beat that waited behind messages
+    /// could cost a lease.
     pub fn rank(self) -> i32 {
         match self {
             Self::Lease => 1,
@@ -100,19 +102,20 @@ impl Channel {
     }
 }
 
-/// What a client asks.
+/// A request from a client to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Changes something.
+    /// Changes the replicated state.
     Write(Write),
-    /// Reads something.
+    /// Reads the replicated state.
     Read {
-        /// What.
+        /// The query to answer.
         query: Query,
-        /// How fresh it must be.
+        /// How fresh the answer must be.
         freshness: Freshness,
     },
-    /// Sends a signal to the process that runs at `path`. Not logged; what the process does then counts as its own doing.
+    /// Sends a signal to the process that runs at `path`. This does not enter the Raft log, so an exit that follows
+    /// counts like any other exit of the process.
     Kill {
         /// The child.
         path: Path,
@@ -121,20 +124,20 @@ pub enum Call {
     },
     /// Streams [`Item::Event`]s after the one with this number.
     Events {
-        /// The number of the last event already seen; 0 for all that are kept.
+        /// The number of the last event that the client has. With 0, it gets all stored events.
         after: u64,
-        /// Of those that are kept, at most the last so many; `None`: all.
+        /// The most stored events to send, counted from the newest. `None` sends all.
         last: Option<u32>,
-        /// Whether to go on with new ones as they happen.
+        /// Whether new events are sent as they happen.
         follow: bool,
     },
     /// Streams [`Item::Log`]s of a path, from every node that ran it.
     Logs {
         /// The child.
         path: Path,
-        /// The last so many lines of each node.
+        /// The number of lines from the end of each node's log.
         tail: u32,
-        /// Whether to go on with new ones as they are written.
+        /// Whether new lines are sent as they are written.
         follow: bool,
         /// Further options. Older clients send none, and older nodes ignore them.
         #[serde(default, with = "added::LogCallOptions")]
@@ -142,15 +145,15 @@ pub enum Call {
     },
     /// Moves leadership.
     Transfer {
-        /// The node that should lead; `None`: the voter whose log is furthest.
+        /// The node that should lead. With `None`, the voter with the longest log takes over.
         to: Option<NodeName>,
     },
-    /// Changes who takes part in Raft, by one member. May be asked again after an unknown outcome: what is so already is
-    /// done. Role: admin.
+    /// Adds, promotes or removes one member of Raft. A client may repeat this after an unknown outcome, because a
+    /// change that is already in effect succeeds. Role: admin.
     Members(MemberChange),
-    /// Several changes at once, each by itself as [`Self::Write`]; answered with [`Reply::Written`].
+    /// Several independent changes in one request, each like [`Self::Write`]. The answer is [`Reply::Written`].
     Writes(Vec<Write>),
-    /// Moves the files of a spec; answered with [`Reply::Files`]. Role: admin.
+    /// Stores or fetches the files of a spec. The answer is [`Reply::Files`]. Role: admin.
     Files(FileCall),
     /// Sends a child its reload signal. The answer is [`Reply::Killed`].
     Reload(Path),
@@ -178,24 +181,24 @@ pub enum Call {
     },
 }
 
-/// A change of who takes part in Raft.
+/// A change of Raft's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Makes a node that waits for it (`pando-node run --join`) a learner: it gets the log, and has no vote.
+    /// Makes a node that was started with `pando-node run --join` a learner. It gets the log, but has no vote.
     Add {
-        /// The node, as in its certificate.
+        /// The name in the node's certificate.
         name: NodeName,
-        /// `host:port` where it answers.
+        /// The `host:port` at which the node answers.
         address: String,
     },
     /// Makes a learner that has caught up a voter.
     Promote(NodeName),
-    /// Takes a voter or learner out. It goes on as an agent.
+    /// Removes a voter or learner from Raft. The node continues as an agent.
     Remove(NodeName),
 }
 
 impl MemberChange {
-    /// The node that it is about.
+    /// The node that is added, promoted or removed.
     pub fn name(&self) -> &NodeName {
         match self {
             Self::Add { name, .. } | Self::Promote(name) | Self::Remove(name) => name,
@@ -203,12 +206,12 @@ impl MemberChange {
     }
 }
 
-/// What a change of members did.
+/// The result of a [`MemberChange`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersChanged {
-    /// Whether anything was changed; `false` where it was so already.
+    /// Whether anything changed. It is `false` if the change was already in effect.
     pub changed: bool,
-    /// The members after it.
+    /// The members after the change.
     pub members: Vec<MemberRow>,
 }
 
@@ -232,8 +235,8 @@ impl Call {
         !self.is_stream() && !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Task(_))
     }
 
-    /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view
-    /// though that was asked for. Nothing was done then, so the other one may be asked the same.
+    /// Whether another node may give a better answer. That is so if this node found no leader, or could not confirm its
+    /// view for a linearizable read. The call had no effect then, so it is safe to repeat.
     pub fn may_be_answered_better(&self, answer: &Answer) -> bool {
         match (self, answer) {
             (_, Err(Rejection::NoLeader { .. })) => true,
@@ -243,7 +246,8 @@ impl Call {
     }
 }
 
-/// Which of two answers of nodes that found no leader says more: one that shows anything, else the first.
+/// Chooses between two answers of nodes that found no leader. A result beats an error, and a fresher view beats an
+/// older one. Otherwise the first answer wins.
 pub fn better(first: Answer, second: Answer) -> Answer {
     match (&first, &second) {
         (Err(_), Ok(_)) => second,

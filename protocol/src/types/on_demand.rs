@@ -37,10 +37,7 @@ impl OnDemandChange {
     }
 }
 
-/// Reads words of the form `NAME=VALUE`.
-///
-/// # Errors
-/// A word has no `=`, or a name occurs twice.
+/// Reads arguments of the form `NAME=VALUE`. A name must not occur twice.
 pub fn assignments(words: &[String]) -> Result<BTreeMap<String, String>, String> {
     let mut values = BTreeMap::new();
     for word in words {

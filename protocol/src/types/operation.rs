@@ -47,17 +47,17 @@ pub enum Operation<'a> {
 }
 
 impl Change {
-    /// Applies a spec, in the oldest form that can say it.
+    /// Applies a spec, with the oldest variant that can express the request.
     pub fn apply(spec: TreeSpec, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse { Self::Apply(spec) } else { Self::ApplyLeaving(spec, leftover) }
     }
 
-    /// Deletes a tree, in the oldest form that can say it.
+    /// Deletes a tree, with the oldest variant that can express the request.
     pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
     }
 
-    /// Sends messages now or later without asking for a reply, in the oldest form that can say it.
+    /// Sends messages now or later without asking for a reply, with the oldest variant that can express the request.
     pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
         match when {
             _ if messages.iter().any(NewMessage::has_key_or_expiry) => {
@@ -68,7 +68,7 @@ impl Change {
         }
     }
 
-    /// Sends one message and has its reply kept for `by`, in the oldest form that can say it.
+    /// Sends one message and has its reply stored for `by`, with the oldest variant that can express the request.
     pub fn ask(to: Path, message: NewMessage, by: NodeName) -> Self {
         if message.has_key_or_expiry() {
             return Self::SendWith(Box::new(Sending { asks: Some(by), ..Sending::new(to, vec![message]) }));

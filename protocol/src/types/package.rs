@@ -65,10 +65,7 @@ pub enum ArchiveFormat {
 }
 
 impl ArchiveFormat {
-    /// Tells the format from the first bytes of a stream.
-    ///
-    /// # Errors
-    /// The stream cannot be read, or has none of these formats.
+    /// Detects the format from the first bytes of a stream. An unknown format is an error.
     pub fn of(stream: impl Read) -> io::Result<Self> {
         let mut start = Vec::new();
         stream.take(512).read_to_end(&mut start)?;
@@ -103,10 +100,10 @@ impl Image {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Mount {
-    /// Its absolute path on the node.
+    /// The absolute path on the node.
     pub from: String,
-    /// Its absolute path in the container.
+    /// The absolute path in the container.
     pub to: String,
-    /// Whether the container may only read it.
+    /// Whether the container may only read the mount.
     pub read_only: bool,
 }

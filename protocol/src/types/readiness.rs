@@ -9,7 +9,7 @@ use crate::types::view::settled::Settled;
 /// A tree must stay whole for this long. A child without a probe that crashes at once is ready for an instant, again and again.
 const HOLD: Duration = Duration::from_millis(500);
 
-/// Judges repeated looks at one path.
+/// Decides from repeated polls of one path whether a wait for its children is over.
 #[derive(Debug)]
 pub struct ReadinessWatch {
     path: Path,
@@ -17,12 +17,12 @@ pub struct ReadinessWatch {
     whole_since: Option<Duration>,
 }
 
-/// What a look has shown.
+/// The result of one poll.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadinessVerdict {
     /// Every child that should run is ready.
     Ready,
-    /// This is still missing.
+    /// The children are not ready yet. The text says what is missing.
     NotYet(String),
     /// Waiting will not help, for this reason.
     Hopeless(String),
@@ -39,7 +39,7 @@ impl ReadinessWatch {
         format!("{} to be whole", self.path)
     }
 
-    /// Judges a look that was taken so long after the wait began.
+    /// Evaluates a poll that was made `at` this time after the wait began.
     pub fn judge(&mut self, at: Duration, settled: &Settled) -> ReadinessVerdict {
         let (path, tree) = (&self.path, self.path.tree());
         if let Some(causes) = &settled.failed {
@@ -62,7 +62,7 @@ impl ReadinessWatch {
     }
 }
 
-/// Judges repeated looks at a tree that has just got a spec. Being whole is not enough: it must be whole with that spec.
+/// Decides from repeated polls whether a new spec is deployed. The tree must be whole, and must still have that spec.
 #[derive(Debug)]
 pub struct DeployWatch {
     readiness: ReadinessWatch,
@@ -71,14 +71,14 @@ pub struct DeployWatch {
 }
 
 impl DeployWatch {
-    /// Begins a wait of at most `limit` for the spec with this fingerprint. Without one, the first look shows which spec
-    /// is meant. The tree must stay whole for `healthy_for`, or for half of `limit` if that is less.
+    /// Begins a wait of at most `limit` for the spec with this fingerprint. Without one, the first poll determines the
+    /// spec. The tree must stay whole for `healthy_for`, or for half of `limit` if that is less.
     pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {
         let readiness = ReadinessWatch { path: root, hold: HOLD.max(healthy_for).min(limit / 2), whole_since: None };
         Self { readiness, fingerprint, crashes: None }
     }
 
-    /// Judges a look that was taken so long after the wait began.
+    /// Evaluates a poll that was made `at` this time after the wait began.
     pub fn judge(&mut self, at: Duration, deployment: &Deployment) -> ReadinessVerdict {
         let Deployment { settled, spec, fingerprint, failure, crashes, .. } = deployment;
         let root = self.readiness.path.clone();
@@ -92,7 +92,7 @@ impl DeployWatch {
         if let Some(failure) = failure.as_ref().filter(|_| settled.reverted.is_none() && settled.failed.is_none()) {
             return ReadinessVerdict::Hopeless(failure.clone());
         }
-        // A crash and its restart can both lie between two looks.
+        // A crash and its restart can both happen between two polls.
         if self.crashes.replace(*crashes).is_some_and(|earlier| earlier != *crashes) {
             self.readiness.whole_since = None;
         }

@@ -1,4 +1,4 @@
-//! Why a request was refused: part of the protocol, for people to read and for programs to act on.
+//! The reasons for which a request is refused. People read their texts, and programs act on their variants.
 
 use std::time::Duration;
 
@@ -42,28 +42,28 @@ pub enum Rejection {
     KindChanged {
         /// The member.
         path: Path,
-        /// What it is: `process` or `supervisor`.
+        /// The current kind of the member, `process` or `supervisor`.
         from: String,
-        /// What it would become.
+        /// The kind that the new spec gives it.
         to: String,
     },
     /// The tree is being deleted.
     #[error("tree {0} is being deleted, and its last processes are stopping: wait until it is gone, then apply again")]
     BeingDeleted(TreeName),
-    /// A bound of the cluster is reached.
+    /// A limit of the cluster is reached.
     #[error("{what}: at most {limit} are allowed")]
     TooMany {
-        /// What there would be too many of, with the number.
+        /// The things that would exceed the limit, with their number.
         what: String,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
     /// The request does not fit the state of its subject.
     #[error("{path} {why}")]
     WrongState {
-        /// The subject.
+        /// The member or mailbox that the request is about.
         path: Path,
-        /// Why, and what to do.
+        /// The reason and the advice, as the rest of a sentence that begins with the path.
         why: String,
     },
     /// The caller's certificate does not allow this.
@@ -73,9 +73,9 @@ pub enum Rejection {
         permission(.yours)
     )]
     Forbidden {
-        /// The role that is needed; several with *or* between them.
+        /// The role that is needed. Several roles are joined with "or".
         needed: String,
-        /// The role in the caller's certificate, as its word.
+        /// The name of the role in the caller's certificate.
         yours: String,
     },
     /// A retry came so late that the cluster no longer knows whether it was applied.
@@ -87,24 +87,24 @@ pub enum Rejection {
     /// No leader could be reached in time; nothing is known to have been applied.
     #[error("no leader was reached within {waited:.1?}: {why}")]
     NoLeader {
-        /// How long it was tried.
+        /// How long the search for a leader took.
         waited: Duration,
-        /// What was seen, and what to do.
+        /// What the node observed, and what to do.
         why: String,
     },
-    /// The reply was lost: it may or may not have been applied.
+    /// The reply was lost, so the change may or may not have been applied.
     #[error("the reply was lost: it may or may not have been applied; look at the state before you send it again")]
     Unknown,
-    /// A rule of ours panicked; the state is as it was before.
+    /// The rules panicked on this request. The state is unchanged.
     #[error("internal error, nothing was changed: {0}; please report this with the logs of the leader")]
     Internal(String),
-    /// The observation or session does not belong to a session that is alive.
+    /// The request belongs to a session that has ended.
     #[error("session {0} of this node is over")]
     SessionOver(crate::types::ids::SessionId),
     /// An observation came out of order.
     #[error("got observation {got}, but expected {expected}")]
     OutOfOrder {
-        /// The number that came.
+        /// The number of the observation that arrived.
         got: u64,
         /// The number that was expected.
         expected: u64,
@@ -112,12 +112,12 @@ pub enum Rejection {
     /// The request is malformed or of a kind that this node does not know.
     #[error("bad request: {0}")]
     BadRequest(String),
-    /// Leadership cannot be moved there.
+    /// Leadership could not be moved to the requested node.
     #[error("leadership was not moved to {to}: {why}")]
     NotTransferred {
         /// The node that should lead.
         to: NodeName,
-        /// Why, and what to do.
+        /// The reason, and what to do.
         why: String,
     },
     /// The request does not fit the state of a node.
@@ -125,17 +125,17 @@ pub enum Rejection {
     WrongNodeState {
         /// The node.
         node: NodeName,
-        /// Why, and what to do.
+        /// The reason and the advice, as the rest of a sentence that begins with the node.
         why: String,
     },
-    /// Who takes part in Raft was not changed.
+    /// A change of Raft's membership was refused.
     #[error("{name} was not {what}: {why}")]
     MembersNotChanged {
-        /// The node that it was about.
+        /// The node that the change was about.
         name: NodeName,
-        /// What was asked for: `added`, `promoted` or `removed`.
+        /// The requested change: `added`, `promoted` or `removed`.
         what: String,
-        /// Why not, and what to do.
+        /// The reason, and what to do.
         why: String,
     },
     /// The member has no mailbox.
@@ -143,38 +143,38 @@ pub enum Rejection {
     NoMailbox {
         /// The path that was asked for.
         path: Path,
-        /// The mailbox that may be meant: of the pool of a worker, or one whose path looks alike.
+        /// The mailbox that may be meant. It belongs to the worker's pool, or has a similar path.
         nearest: Option<Path>,
     },
-    /// A mailbox, or all of them together, has no room.
+    /// A mailbox has reached its limit, or all mailboxes together have reached theirs.
     #[error(
         "{path} is full: {why}; nothing was taken in. Send again once workers have caught up, purge dead letters, or raise the bound"
     )]
     MailboxFull {
         /// The mailbox.
         path: Path,
-        /// Which bound, and how it stands.
+        /// The limit that is reached, and the current usage.
         why: String,
     },
-    /// A message that nobody could take.
+    /// One message of the request is invalid, so none was accepted.
     #[error("message {} of the request is refused: {why}; none of them was taken in", .index.saturating_add(1))]
     BadMessage {
-        /// Its place in the request, from 0.
+        /// The position of the message in the request, from 0.
         index: u64,
-        /// Why.
+        /// What is wrong with the message.
         why: String,
     },
-    /// The rules that the cluster goes by do not have this yet.
+    /// The request needs a newer version of the rules than the cluster uses.
     #[error(
         "{what} needs the rules of version {needed}, but the cluster uses version {current}: {}; \
          `pando cluster status` shows the version of each node", upgrade(.too_old)
     )]
     RulesTooOld {
-        /// What was asked for.
+        /// The name of the requested feature.
         what: String,
-        /// The version that has it.
+        /// The version that introduced the feature.
         needed: u32,
-        /// The version that holds.
+        /// The version that the cluster uses.
         current: u32,
         /// The voters that do not know the needed version.
         #[serde(default, with = "added::NodesTooOld")]
@@ -191,7 +191,7 @@ pub enum Rejection {
     /// A refusal about a token. Only requests about tokens or with a token get it.
     #[error(transparent)]
     Token(#[from] crate::types::token::TokenRefusal),
-    /// A step of a restore was refused; why, and what to do.
+    /// A step of a restore was refused. The text gives the reason and advice.
     #[error("the backup was not restored: {0}")]
     NotRestored(String),
 }

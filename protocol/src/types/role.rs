@@ -1,8 +1,8 @@
-//! The roles that stand in certificates. What each may ask is decided by the node that is asked.
+//! The roles in certificates. The node that gets a request decides what each role may do.
 
 use std::fmt;
 
-/// What the holder of a certificate is to the cluster.
+/// The role of a certificate's holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// A node of the cluster.
@@ -23,7 +23,7 @@ impl Role {
     /// Every role that this version knows.
     pub const KNOWN: &[Self] = &[Self::Node, Self::Admin, Self::Operator, Self::Viewer, Self::Producer];
 
-    /// The role as it stands in certificates.
+    /// The name of the role in certificates.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -34,12 +34,12 @@ impl Role {
         }
     }
 
-    /// The role with this word; `None` for a word that this version does not know.
+    /// The role with this name. It is `None` if this version does not know the name.
     pub fn from_word(word: &str) -> Option<Self> {
         Self::KNOWN.iter().copied().find(|role| role.as_str() == word)
     }
 
-    /// What it may do, for people: goes on after *which may*.
+    /// Describes the permissions of the role, as the words that follow "which may".
     pub fn permission(self) -> &'static str {
         match self {
             Self::Node => "do everything that a node has to do",

@@ -16,25 +16,19 @@ pub const SCHEDULED_FOR: &str = "scheduled-for";
 /// When a message becomes due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendTime {
-    /// This long after the leader has accepted it. The sender's clock does not matter.
+    /// The message is due this long after the leader has accepted it. The sender's clock does not matter.
     After(Duration),
-    /// At this time.
+    /// The message is due at this time.
     At(u64),
 }
 
 impl SendTime {
     /// Reads a delay such as `10m`.
-    ///
-    /// # Errors
-    /// The text is not a duration.
     pub fn parse_delay(text: &str) -> Result<Self, String> {
         human::parse_duration(text).map(Self::After)
     }
 
     /// Reads a time such as `2027-01-01T09:00+01:00`. A time without a date is the next such time.
-    ///
-    /// # Errors
-    /// The text is not a time.
     pub fn parse_time(text: &str) -> Result<Self, String> {
         let tomorrow = human::now() + 86_400_000;
         timestamp::parse(text, tomorrow).map(Self::At).ok_or_else(|| {
@@ -55,7 +49,7 @@ impl SendTime {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct ScheduleRow {
-    /// Its mailbox.
+    /// The mailbox that gets the messages.
     pub mailbox: Path,
     /// The cron expression.
     pub cron: String,

@@ -1,4 +1,4 @@
-//! The sentences that the command line and the HTTP API share. Those of refusals are in [`crate::rejection`].
+//! The sentences that the command line and the HTTP API share. The texts of refusals are in [`crate::rejection`].
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ impl ServiceRoutes {
     }
 }
 
-/// The routes, together with the terms on which the services take clients.
+/// The routes, together with the options that say how each service treats its clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RoutingTable {
@@ -50,7 +50,7 @@ impl RoutingTable {
         Self { routes, terms: BTreeMap::new() }
     }
 
-    /// The routes for a node that does not know terms. It must not serve an address whose terms it would break.
+    /// The routes for an older node that does not know terms. Services whose terms it would violate are left out.
     pub fn without_terms(&self) -> ServiceRoutes {
         let mut routes = self.routes.clone();
         routes
@@ -76,7 +76,7 @@ pub struct ServiceTerms {
     pub allow: Vec<IpNetwork>,
     /// Whether a worker expects the PROXY protocol, so that its node needs the address of the client.
     pub needs_client_address: bool,
-    /// If the service has no worker because one is being stopped and replaced: how long that stop may take.
+    /// How long the stop of a worker may take, if the service has no worker because that one is being replaced.
     pub stop_time: Duration,
 }
 
@@ -110,11 +110,11 @@ pub struct ServiceRoute {
 /// A node that may send and receive forwarded connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteNode {
-    /// Its name.
+    /// The name of the node.
     pub name: NodeName,
-    /// `host:port` where it answers.
+    /// The `host:port` at which the node answers.
     pub address: String,
-    /// How often it was lost. If the number rises, the connections to its children are dead.
+    /// How often the node was lost. If the number rises, the connections to its children are dead.
     pub losses: u64,
 }
 
@@ -124,19 +124,19 @@ pub struct RouteNode {
 pub struct InstanceRow {
     /// The child or worker.
     pub path: Path,
-    /// Its run, if it has one.
+    /// The current run, if the child has one.
     pub incarnation: Option<Incarnation>,
     /// The node of that run.
     pub node: Option<NodeName>,
     /// The host name or IP address that the node advertises.
     pub host: Option<String>,
-    /// Whether it is ready, is not stopping, and does not fail its liveness check.
+    /// Whether the run is ready, is not stopping, and does not fail its liveness check.
     pub ready: bool,
-    /// Its ports by name. An automatic port has no number before the start, or if the node does not answer.
+    /// The ports by name. An automatic port has no number before the start, or if the node does not answer.
     pub ports: BTreeMap<String, Option<u16>>,
     /// The name of the port that `$PORT` holds.
     pub main_port: Option<String>,
-    /// The address of its service.
+    /// The address of the child's service.
     pub service: Option<String>,
     /// The name of the port to which the service forwards.
     pub served_port: Option<String>,

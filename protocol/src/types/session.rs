@@ -1,4 +1,4 @@
-//! What a runner and the leader say to each other over a session. See `docs/design.md#sessions-and-leases`.
+//! The messages that a runner and the leader exchange in a session. See `docs/design.md#sessions-and-leases`.
 //!
 //! ```text
 //!   runner ── Ask, Holds ──► every voter                                       over three streams to each:
@@ -8,9 +8,9 @@
 //!   runner ── Holds ──► ◄── Hands                                              Mail
 //! ```
 //!
-//! What holds up one stream does not hold up another: a lease is renewed, and children start and stop, however many messages are
-//! on their way. No order is needed between them. Hands are only made for runs that said that they are ready, so they never come
-//! before their run; what a worker settled is said on the stream, and with the numbers, on which its end is.
+//! The streams are independent, so leases are renewed and children start and stop however many messages are in transit.
+//! No order is needed between the streams. A delivery never arrives before its run, because only ready runs get
+//! deliveries. A worker's settlements and its exit share one stream and one numbering, so they stay in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,42 +25,44 @@ use crate::types::service::{RoutingTable, ServiceRoutes};
 use crate::types::signal::Signal;
 use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown};
 
-/// From a runner to each voter.
+/// A message from a runner to the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunnerWord {
-    /// Again and again while no session is granted.
+    /// Requests a session. The runner repeats this until one is granted.
     Ask(SessionRequest),
     /// Asks for the lease to be renewed.
     Beat {
         /// The session.
         session: SessionId,
-        /// Grows with each beat of the session.
+        /// The number of the beat, which grows within a session.
         number: u64,
         /// The number of the newest beat of this session that was answered; 0 before the first.
         answered: u64,
         /// How long ago, by the runner's clock, that newest answered beat was sent.
         answered_age: Duration,
     },
-    /// Something that happened here. Sent again, in order, until it is [`LeaderWord::Applied`].
+    /// Reports an observation. The runner repeats its observations in order until [`LeaderWord::Applied`] confirms
+    /// them.
     Observe {
         /// The session.
         session: SessionId,
-        /// From 1, by one, in each session.
+        /// The number of the observation. Each session counts from 1 without gaps.
         number: u64,
         /// What happened.
         observation: Observation,
     },
-    /// The session that is held here, on streams that beats do not go over.
+    /// Names the runner's session on the streams that carry no beats.
     Holds {
         /// The session.
         session: SessionId,
-        /// The newest hand of it that has come: those after it are missing.
+        /// The number of the newest delivery that the runner has received in this session. It still needs the later
+        /// ones.
         hand: u64,
         /// The bytes of unsettled messages for which the node has memory. `None` sets no limit.
         #[serde(default, with = "added::DeliveryWindow")]
         window: Option<u64>,
     },
-    /// The first word on a session stream, from protocol version 2 on.
+    /// The first message on a session stream, from protocol version 2 on.
     Build(Build),
 }
 
@@ -77,31 +79,32 @@ pub struct Build {
     pub enforces: Option<Arc<Enforcement>>,
 }
 
-/// What a node brings when it asks for a session.
+/// A node's request for a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRequest {
-    /// The node; must be the name in its certificate.
+    /// The node. It must be the name in the node's certificate.
     pub node: NodeName,
-    /// Told apart from earlier requests of this node, so that a repeated one is granted once. Random.
+    /// A random number that identifies this request, so that a repeated request is granted only once.
     pub nonce: u64,
-    /// `host:port` where the node answers.
+    /// The `host:port` at which the node answers.
     pub address: String,
-    /// Whether it is a voter of the cluster.
+    /// Whether the node is a voter or an agent.
     pub role: NodeRole,
-    /// Its labels, sorted.
+    /// The labels of the node, sorted.
     pub labels: Vec<Label>,
-    /// Its capacity.
+    /// The capacity of the node, in slots.
     pub slots: u32,
-    /// The node process.
+    /// The process id of the node.
     pub pid: u32,
-    /// Sessions of this node that are proven over: the caller holds the lock that their guard held and found no process of
-    /// them, or the machine was started anew since.
+    /// Earlier sessions of this node that are proven to be over. Either the node holds the lock that their guard held
+    /// and found none of their processes, or the machine has rebooted since.
     pub proven_over: Vec<SessionId>,
-    /// Those among them under which everything was stopped because the node was told to go: nothing of them is lost.
+    /// The sessions in `proven_over` that ended in an orderly shutdown of the node. Their runs count as stopped, not as
+    /// lost.
     pub stopped: Vec<SessionId>,
 }
 
-/// What a node is in the cluster.
+/// The role of a node in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
@@ -112,7 +115,7 @@ pub enum NodeRole {
     Agent,
 }
 
-/// What a runner tells the cluster.
+/// A runner's report to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Observation {
     /// The process was started.
@@ -121,9 +124,9 @@ pub enum Observation {
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// Its process id on that node.
+        /// The process id on the node.
         pid: u32,
-        /// Whether it is ready with that, because its spec has no other measure.
+        /// Whether the run is ready at once, because its spec has no readiness check.
         is_ready: bool,
     },
     /// The process is ready.
@@ -139,9 +142,9 @@ pub enum Observation {
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// How it ended.
+        /// How the run ended.
         exit: Exit,
-        /// The hands that a worker had started to work on and not settled: they are accused of its ending.
+        /// The deliveries that a worker had started but not settled. Their messages are suspected of causing the exit.
         started: Vec<u64>,
     },
     /// The run was asked to end before it started; the runner promises that it never will start.
@@ -151,33 +154,33 @@ pub enum Observation {
         /// The run.
         incarnation: Incarnation,
     },
-    /// The node was told to go: nothing more is to be placed here, and what runs is to be stopped.
+    /// The node is shutting down. The cluster must place nothing more on it, and must stop its children.
     Leaving,
-    /// Nothing runs here any more and nothing ever will under this session: it is over.
+    /// The node has stopped all children, and will start none in this session. The session is over.
     Left,
-    /// Of older sessions of this node, these runs are all that is left or has an ending to report; they go on under this
-    /// session. The key `on_disconnect` says which runs outlive the lease that they were started under.
-    /// Without any, it says that
-    /// this session was begun, and that runs which are kept may start under it once this is applied.
+    /// Lists all runs of the node's earlier sessions that still run or have an exit to report. They continue under this
+    /// session. The key `on_disconnect` says which runs outlive their lease. Without any runs, this marks the start of
+    /// the session: once it is applied, runs that may outlive the lease can start.
     Kept {
-        /// The older sessions. They are over.
+        /// The earlier sessions, which are over.
         sessions: Vec<SessionId>,
-        /// The runs.
+        /// The runs that continue under this session.
         runs: Vec<Ending>,
     },
-    /// A worker says what it is ready for. Its word comes once in each run, before any other of it.
+    /// A worker is ready for messages. Each run reports this once, before it settles anything.
     WorkerReady {
         /// The worker.
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// What for.
+        /// How the worker wants to receive messages.
         readiness: Readiness,
     },
-    /// Workers settled what they hold.
+    /// Workers have settled these deliveries.
     Settled(Vec<Settlement>),
-    /// A node that goes stops this run by itself, since nobody leads the stopping or time is short. What ends there without this
-    /// word, or an order of the cluster, has ended by itself. A node also says this if its guard stops a run for `stop_after`.
+    /// A node that shuts down stops this run without an order, because no leader answers or time is short. A node also
+    /// reports this if its guard stops a run for `stop_after`. An exit without this report or an order counts as the
+    /// process's own.
     Stopping {
         /// The child.
         path: Path,
@@ -235,7 +238,7 @@ impl LocalRestart {
     }
 }
 
-/// From the confirmed leader to a runner.
+/// A message from the confirmed leader to a runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaderWord {
     /// A session is granted. Its lease counts from when the runner sent the request with this nonce.
@@ -245,47 +248,47 @@ pub enum LeaderWord {
         /// The session.
         session: SessionId,
     },
-    /// No session is granted; the text says why and what to do.
+    /// The request for a session is refused.
     Refused {
         /// The nonce of the request.
         nonce: u64,
-        /// Why.
+        /// The reason, and what to do.
         why: String,
     },
-    /// The beat is answered after a proof of leadership that began after it arrived: the lease is renewed from when it was
-    /// sent.
+    /// Renews the lease from the moment at which the runner sent the beat. The leader sends this only after a proof of
+    /// its leadership that began after the beat arrived.
     Answer {
         /// The session.
         session: SessionId,
-        /// The beat.
+        /// The number of the beat.
         number: u64,
     },
-    /// The session is over, for good.
+    /// The session has ended, and cannot be renewed.
     Over {
         /// The session.
         session: SessionId,
     },
-    /// What should run here.
+    /// The runs that the node should have.
     Desired(Desired),
-    /// Observations up to this number are applied (or can never be): forget them.
+    /// The observations up to this number are applied, or never can be. The runner may forget them.
     Applied {
         /// The session.
         session: SessionId,
-        /// The highest number that is done.
+        /// The number of the last such observation.
         through: u64,
     },
-    /// Who takes part in Raft now: whom to beat from here on.
+    /// The current members of Raft, to which the runner sends its beats from now on.
     Members(Members),
-    /// Messages for workers of this session, in order of number. Those that are known already may come again.
+    /// Deliveries for the workers of this session, in order of number. A delivery may arrive more than once.
     Hands {
         /// The session.
         session: SessionId,
-        /// They.
+        /// The deliveries.
         hands: Vec<Hand>,
     },
-    /// A part of what should run here, where one frame does not take all of it: the rest follows, and [`LeaderWord::Desired`] at last.
+    /// A part of a desired state that does not fit into one frame. The last part comes as [`LeaderWord::Desired`].
     Part(Desired),
-    /// How what should run differs from what was last sent on this stream. Runners of the first release never get this.
+    /// The changes of the desired state since the last one on this stream. Runners of the first release never get this.
     Changes(DesiredChanges),
     /// Where the services run. Only runners that know version 5 of the rules get this.
     Routes(Arc<ServiceRoutes>),
@@ -297,7 +300,7 @@ pub enum LeaderWord {
 }
 
 impl LeaderWord {
-    /// The same in two words; `None` where it cannot be cut.
+    /// Splits a desired state into two messages. Returns `None` if this message cannot be split.
     pub fn halves(mut self) -> Option<[Self; 2]> {
         let (Self::Desired(whole) | Self::Part(whole) | Self::Changes(DesiredChanges { changed: whole, .. })) =
             &mut self
@@ -314,43 +317,43 @@ impl LeaderWord {
     }
 }
 
-/// Who takes part in Raft, as of an entry of the log.
+/// The members of Raft as of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// The index of the entry: what is older than one that is known says nothing.
+    /// The index of that entry. A runner ignores a list that is older than the one it has.
     pub index: u64,
-    /// Voters and learners. While a voter's lost id is replaced there are two of one name.
+    /// The voters and learners. Two have the same name while a voter's lost Raft id is being replaced.
     pub members: Vec<Member>,
 }
 
-/// One that takes part in Raft.
+/// A voter or learner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name.
+    /// The name of the node.
     pub name: NodeName,
-    /// Its Raft id.
+    /// The Raft id of the node.
     pub raft_id: u64,
-    /// `host:port` where it answers.
+    /// The `host:port` at which the node answers.
     pub address: String,
-    /// Whether it counts for majorities.
+    /// Whether the node counts for majorities.
     pub votes: bool,
 }
 
-/// What should run on a node under a session, derived from the state.
+/// The runs that a node should have in one session, derived from the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Desired {
-    /// The session it is for.
+    /// The session of the node.
     pub session: SessionId,
-    /// The log index of the state it comes from; one older than one acted on is ignored.
+    /// The log index of the replicated state. A runner ignores a desired state that is older than its current one.
     pub index: u64,
-    /// What should run, in order of path.
+    /// The runs that should exist, in order of path.
     pub run: Vec<Wanted>,
-    /// What should end: stop it and report the exit, or promise that it never starts.
+    /// The runs that should end. The runner stops each one and reports its exit, or promises never to start it.
     pub end: Vec<Ending>,
 }
 
 impl Desired {
-    /// Puts what was told before, in parts, in front of this last one. Parts of another state are of no use any more.
+    /// Joins this last part with the earlier `parts`. Parts of another session or index are dropped.
     #[must_use]
     pub fn after(mut self, parts: Vec<Self>) -> Self {
         let (mut run, mut end) = (Vec::new(), Vec::new());
@@ -375,23 +378,23 @@ pub struct DesiredChanges {
     pub gone: Vec<Incarnation>,
 }
 
-/// A run that should be.
+/// A run that should exist on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
     /// The child.
     pub path: Path,
     /// The run.
     pub incarnation: Incarnation,
-    /// The run before it, when that one ran here under the same session: `delay` counts from its exit as the runner saw it.
-    /// `None`: it counts from receipt.
+    /// The previous run of the child, if it ran on this node in the same session. `delay` then counts from its exit.
+    /// With `None`, `delay` counts from the moment at which the runner receives this run.
     pub after: Option<Incarnation>,
     /// How long to wait before the start.
     pub delay: Duration,
-    /// How to run it.
+    /// The spec of the process.
     pub spec: Arc<ProcessSpec>,
 }
 
-/// A run by its path and number: one that should end, or one that goes on under another session.
+/// Names a run that should end, or that continues under another session.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ending {
     /// The child.
@@ -403,24 +406,24 @@ pub struct Ending {
     pub stop: Option<(Signal, Shutdown)>,
 }
 
-/// From a dead node's guard, over TLS on TCP, to any voter: everything that ran under the session is gone.
+/// The report of a dead node's guard that all runs of a session are gone. It goes to any voter, over TLS on TCP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obituary {
-    /// The node; must be the name in the certificate.
+    /// The node. It must be the name in the certificate.
     pub node: NodeName,
     /// The session.
     pub session: SessionId,
-    /// How the node process ended, in words.
+    /// A description of how the node's process ended.
     pub how: String,
 }
 
 /// The answer to an obituary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObituaryReply {
-    /// It stands in the log.
+    /// The obituary is in the log.
     Recorded,
-    /// This voter does not lead and knows no leader: try another, or again.
+    /// This voter does not lead, and knows no leader. The guard should try again, or try another voter.
     NotLeader,
-    /// It is not acceptable, and never will be.
+    /// The obituary is invalid, and a retry will not help.
     Refused,
 }

@@ -32,7 +32,7 @@ const SIGNALS: [(&str, u8); 18] = [
     ("SIGWINCH", 28),
 ];
 
-/// The other names that Linux has. They are only read.
+/// The other signal names of Linux. They are accepted as input, but never displayed.
 const OTHER_NAMES: [(&str, u8); 17] = [
     ("SIGIOT", 6),
     ("SIGSTKFLT", 16),
@@ -58,9 +58,9 @@ const RTMIN: u8 = 34;
 const RTMAX: u8 = 64;
 
 impl Signal {
-    /// The polite request to end.
+    /// SIGTERM, which asks a process to end.
     pub const TERM: Self = Self(15);
-    /// The end.
+    /// SIGKILL, which ends a process at once.
     pub const KILL: Self = Self(9);
 
     /// The signal of this name (`SIGTERM`, `TERM`, `term`, `SIGRTMIN+3` or `15`), or `None` if there is none.
@@ -85,7 +85,7 @@ impl Signal {
 
 impl TryFrom<u8> for Signal {
     type Error = String;
-    /// Refuses what is no signal: number 0 asks whether a process exists, and numbers from 65 on mean nothing.
+    /// Accepts 1 to 64. The number 0 only tests whether a process exists, and higher numbers are not signals.
     fn try_from(number: u8) -> Result<Self, String> {
         if (1..=64).contains(&number) {
             Ok(Self(number))

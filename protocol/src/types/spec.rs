@@ -1,7 +1,7 @@
 //! The spec of a tree: how to run, probe, place, restart and stop its children. See `docs/spec.md`.
 //!
-//! Values are valid by type where a type can say it, and by [`TreeSpec::check`] where it takes the whole. Reading files
-//! is the work of `spec_file` (feature `spec-files`).
+//! The types enforce what they can, and [`TreeSpec::check`] checks the rest. The module `spec_file` reads specs from
+//! files, and needs the feature `spec-files`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -52,21 +52,21 @@ pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 
 pub use crate::types::signal::Signal;
 
-/// Most children and supervisors in one tree.
+/// The most children and supervisors in one tree.
 pub const MAX_MEMBERS: usize = 10_000;
-/// Most bytes of a child's command, arguments and environment together (they travel in one local datagram).
+/// The most bytes in a child's command, arguments and environment together. They must fit into one local datagram.
 pub const MAX_COMMAND_BYTES: usize = 64 << 10;
-/// The least base of a backoff: a tight restart loop cannot be configured.
+/// The smallest base of a backoff. It makes a tight restart loop impossible to configure.
 pub const MIN_BACKOFF: Duration = Duration::from_millis(10);
-/// The most that `max_restarts` can be: each one in the window is kept with its cause.
+/// The most that `max_restarts` can be. The state stores each restart in the window with its cause.
 pub const MAX_MAX_RESTARTS: u32 = 1_000;
-/// The most that any time in a spec can be: a year. With it, sums with cluster time cannot overflow.
+/// The longest time that a spec can name, one year. A sum of such a time and cluster time cannot overflow.
 pub const MAX_TIME: Duration = Duration::from_secs(365 * 86_400);
-/// The most that the cap of a backoff can be: a day. A child that waits longer is forgotten, not restarted.
+/// The largest cap of a backoff, one day. A child that waited longer would in effect not be restarted.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(86_400);
 /// The most that the factor of a backoff can be.
 pub const MAX_FACTOR: u32 = 100;
-/// The most percent of a delay that jitter can take: the rest keeps the loop from being tight.
+/// The largest percentage of a delay that jitter can remove. The remainder prevents a tight restart loop.
 pub const MAX_JITTER: u8 = 90;
 
 /// The most that `max_attempts`, `suspect_after` and `max_node_losses` can be.
@@ -115,125 +115,131 @@ impl TreeSpec {
     }
 }
 
-/// An inner node of a tree.
+/// A supervisor with its restart policy and its children.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupervisorSpec {
-    /// What else restarts when one child does. Default `one_for_one`.
+    /// Which other children restart if one does. Default `one_for_one`.
     pub strategy: Strategy,
     /// The restart budget that all its children share. Default 5 within 10 s.
     pub intensity: Intensity,
     /// Whether the end of significant children ends the supervisor. Default `never`.
     pub auto_shutdown: AutoShutdown,
-    /// Whether everything below it runs on one node and moves as one. Default true for the group strategies, else false.
+    /// Whether all processes below the supervisor run on one node and move together. Default true for the group
+    /// strategies, else false.
     pub colocate: bool,
-    /// Its children, in start order. At least one.
+    /// The children, in start order. There is at least one.
     pub children: Vec<ChildSpec>,
 }
 
 /// A child of a supervisor: a process, or a supervisor below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChildSpec {
-    /// Its name under its supervisor.
+    /// The name of the child under its supervisor.
     pub id: ChildId,
-    /// When it is restarted. Default permanent.
+    /// When the child is restarted. Default permanent.
     pub restart: Restart,
-    /// How long its restarts wait.
+    /// The delay before each restart.
     pub backoff: Backoff,
-    /// Whether its end counts for the supervisor's `auto_shutdown`. Default false.
+    /// Whether the end of the child counts for the supervisor's `auto_shutdown`. Default false.
     pub significant: bool,
-    /// What it is.
+    /// The process, pool or supervisor that the child consists of.
     pub work: Work,
 }
 
-/// What a child is.
+/// The kinds of children.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Work {
-    /// A leaf: an operating system process.
+    /// One process of the operating system.
     Process(Arc<ProcessSpec>),
-    /// Equal processes under a supervisor of their own.
+    /// Identical processes under a supervisor of their own.
     Pool(Pool),
-    /// An inner node.
+    /// A nested supervisor.
     Supervisor(SupervisorSpec),
 }
 
-/// Equal processes, `0` to `count - 1`, with one budget and, where they have one, one mailbox. What else its [`ChildSpec`] says
-/// holds for each of them.
+/// Identical processes with the names `0` to `count - 1`. They share one restart budget, and a mailbox if they have
+/// one. The other keys of the [`ChildSpec`] apply to each process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// How many; at least 1. A [template](ChildSpec::template) begins without children, and may have this many.
+    /// The number of processes, at least 1. A [template](ChildSpec::template) begins without children, and may have
+    /// this many.
     pub count: u32,
-    /// The restart budget that they share. Default 5 within 10 s.
+    /// The restart budget that the processes share. Default 5 within 10 s.
     pub intensity: Intensity,
-    /// How to run each of them.
+    /// The spec of each process.
     pub process: Arc<ProcessSpec>,
 }
 
 /// How to run, probe, place and stop a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSpec {
-    /// What to run. No shell is involved.
+    /// The program and its arguments. No shell is involved.
     pub command: Command,
-    /// Added to the child's environment; wins over what Pando sets, except its own `PANDO_` variables.
+    /// Variables for the child's environment. They override those that Pando sets, except for the `PANDO_` variables.
     pub env: BTreeMap<String, String>,
-    /// The working folder. `None`: a folder of the child's own in the node's data. Relative: below that folder.
+    /// The working folder. `None` means the child's own folder in the node's data. A relative path begins in that
+    /// folder.
     pub cwd: Option<String>,
-    /// How long it may take to stop. Default 5 s.
+    /// How long the process may take to stop. Default 5 s.
     pub shutdown: Shutdown,
-    /// The signal that asks it to stop. Default SIGTERM.
+    /// The signal that asks the process to stop. Default SIGTERM.
     pub stop_signal: Signal,
     /// Exit codes that end a run normally. Default only 0.
     pub normal_exit: BTreeSet<u8>,
-    /// Its own restart account; when spent, it is one crash on its supervisor's. `None`: the supervisor's counts.
+    /// The child's own restart budget. Exhausting it counts as one crash in the supervisor's budget. With `None`, every
+    /// crash counts in the supervisor's budget.
     pub intensity: Option<Intensity>,
-    /// Its share of a node's capacity, at least 1. Default 1.
+    /// The process's share of a node's capacity, at least 1. Default 1.
     pub slots: u32,
-    /// How it is known to be ready.
+    /// The readiness check.
     pub ready: Ready,
-    /// Where it may and should run.
+    /// The requirements and preferences for the node of the process.
     pub place: Place,
-    /// Exceptions by exit code or signal; the first that matches decides.
+    /// Special handling of exit codes and signals. The first rule that matches applies.
     pub on_exit: Vec<ExitRule>,
-    /// What becomes of a run whose node falls silent. Default stop.
+    /// What happens to a run if its node loses contact with the cluster. Default stop.
     pub on_disconnect: OnDisconnect,
-    /// What it is fed from. `None`: it is no worker.
+    /// The mailbox from which the process gets messages. With `None`, the process is not a worker.
     pub mailbox: Option<MailboxSpec>,
-    /// How it is checked once it is ready. `None`: it counts as alive while it runs.
+    /// The liveness check, which begins once the process is ready. With `None`, the process counts as alive while it
+    /// runs.
     #[serde(default, with = "added::AliveKey")]
     pub alive: Option<Box<LivenessSpec>>,
     /// The value of `$PORT`. A worker of a pool adds its index.
     #[serde(default, with = "added::PortKey")]
     pub port: Option<u16>,
-    /// Its named ports, in order of name.
+    /// The named ports, in order of name.
     #[serde(default, with = "added::PortsKey")]
     pub ports: Box<[NamedPort]>,
-    /// The address at which every node accepts connections for it.
+    /// The address at which every node accepts connections for the process.
     #[serde(default, with = "added::ServiceKey")]
     pub service: Option<Box<ServiceSpec>>,
-    /// The networks from which its service takes clients. An empty list allows all clients.
+    /// The networks from which the service takes clients. An empty list allows all clients.
     #[serde(default, with = "added::AllowKey")]
     pub allowed_clients: Box<[IpNetwork]>,
-    /// Set if each connection through its service begins with a header of the PROXY protocol.
+    /// Set if each connection through the service begins with a header of the PROXY protocol.
     #[serde(default, with = "added::ProxyProtocolKey")]
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Further keys of `ready` and `alive`; `None` if it has none of them.
+    /// Further keys of `ready` and `alive`. It is `None` if the spec sets none of them.
     #[serde(default, with = "added::CheckOptionKeys")]
     pub check_options: Option<Box<CheckOptions>>,
-    /// Whether it is a task whose client feeds its input and takes its output, through [`crate::task_streams`].
+    /// Whether the process is a task whose client feeds its input and takes its output, through
+    /// [`crate::task_streams`].
     #[serde(default, with = "added::AttachedTask")]
     pub is_attached: bool,
-    /// The signal for `pando reload`. `None`: SIGHUP, but only if the process handles it.
+    /// The signal for `pando reload`. `None` means SIGHUP, but only if the process handles that signal.
     #[serde(default, with = "added::ReloadSignal")]
     pub reload_signal: Option<Signal>,
-    /// Its resource limits; `None` if it has none.
+    /// The resource limits. It is `None` if the process has none.
     #[serde(default, with = "added::LimitKeys")]
     pub limits: Option<Box<ResourceLimits>>,
-    /// Its user and group. `None`: those of the node.
+    /// The user and group of the process. `None` means those of the node.
     #[serde(default, with = "added::RunAsKeys")]
     pub run_as: Option<Box<RunAs>>,
-    /// Set if it starts on request.
+    /// Set if the process belongs to a template or is a task.
     #[serde(default, with = "added::OnDemandKeys")]
     pub on_demand: Option<Box<OnDemand>>,
-    /// Its umask. `None`: that of the node.
+    /// The umask of the process. `None` means that of the node.
     #[serde(default, with = "added::UmaskKey")]
     pub umask: Option<u16>,
     /// Environment variables, each with the file on the node that holds its value.
@@ -242,29 +248,29 @@ pub struct ProcessSpec {
     /// Whether standard error goes into the pipe of standard output, which keeps their order. Default false.
     #[serde(default, with = "added::RedirectStderr")]
     pub redirect_stderr: bool,
-    /// The files that are copied into its own folder before it starts.
+    /// The files that are copied into the child's own folder before it starts.
     #[serde(default, with = "added::Files")]
     pub files: Box<[ChildFile]>,
-    /// The node losses in a row after which it can be quarantined. `None` means 7.
+    /// The number of consecutive node losses after which the child can be quarantined. `None` means 7.
     #[serde(default, with = "added::MaxNodeLosses")]
     pub max_node_losses: Option<Attempts>,
     /// The child's `restart` and `backoff`, by which a node that is cut off restarts it. The cluster fills this in when it sends
     /// a run with `on_disconnect = "continue"` to its node. It has no meaning in a tree.
     #[serde(default, with = "added::LocalRestarts")]
     pub local_restarts: Option<Box<(Restart, Backoff)>>,
-    /// Set if it runs to its end, once or on a schedule.
+    /// Set if the process is a job, which runs to its end once or on a schedule.
     #[serde(default, with = "added::JobKeys")]
     pub job: Option<Box<JobSpec>>,
-    /// Further mailboxes to which it may send. A path also stands for all mailboxes below it.
+    /// Further mailboxes to which the process may send. A path also stands for all mailboxes below it.
     #[serde(default, with = "added::SendsToKey")]
     pub sends_to: BTreeSet<Path>,
-    /// Whether it is the process of a template that has one child on each node that can take it.
+    /// Whether the process belongs to a template that has one child on each suitable node.
     #[serde(default, with = "added::EveryNode")]
     pub on_every_node: bool,
     /// Files on the node with many variables each. A later file wins, and `env` wins over all.
     #[serde(default, with = "added::VariableFiles")]
     pub variable_files: Box<[String]>,
-    /// The large files, folders and archives that are unpacked into its own folder, before `files` are copied.
+    /// The large files, folders and archives that are unpacked into the child's own folder, before `files` are copied.
     #[serde(default, with = "added::Packages")]
     pub packages: Box<[Package]>,
     /// The paths of those `files` whose change sends `reload_signal` instead of restarting the process.
@@ -273,7 +279,7 @@ pub struct ProcessSpec {
     /// The headers with which nodes download a file, by its checksum.
     #[serde(default, with = "added::DownloadHeaders")]
     pub download_headers: BTreeMap<Checksum, CheckHeaders>,
-    /// Set if it runs in a container. An empty `command` then stands for that of the image.
+    /// Set if the process runs in a container. An empty `command` then stands for that of the image.
     #[serde(default, with = "added::ImageKey")]
     pub image: Option<Box<Image>>,
 }
@@ -281,20 +287,20 @@ pub struct ProcessSpec {
 /// A program and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The program: a path, or a name that is looked up in the child's PATH. Not empty.
+    /// The path of the program, or a name that is looked up in the child's PATH. It is never empty.
     pub program: String,
-    /// Its arguments, without the program's own name.
+    /// The arguments, without the program's own name.
     pub args: Vec<String>,
 }
 
-/// What else restarts when one child does.
+/// Which other children of a supervisor restart if one does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Strategy {
-    /// Only the child that failed. Children start in parallel.
+    /// Only the child that failed restarts. Children start in parallel.
     OneForOne,
-    /// All children, as a group: stopped in reverse order, then started in order, each after the one before is ready.
+    /// All children restart as a group. They stop in reverse order, and each starts after the previous one is ready.
     OneForAll,
-    /// The child that failed and all after it, as a group.
+    /// The child that failed and all later children restart as a group.
     RestForOne,
 }
 
@@ -308,7 +314,7 @@ impl Strategy {
         }
     }
 
-    /// Whether the children stand and fall together: both strategies but `one_for_one`.
+    /// Whether the children restart as a group. That is true for every strategy except `one_for_one`.
     pub fn is_group(self) -> bool {
         match self {
             Self::OneForOne => false,
@@ -320,36 +326,37 @@ impl Strategy {
 /// When a child is restarted, as in OTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restart {
-    /// Always.
+    /// The child is always restarted.
     Permanent,
-    /// Unless its run ended normally.
+    /// The child is restarted unless its run ended normally.
     Transient,
-    /// Never.
+    /// The child is never restarted.
     Temporary,
 }
 
 /// Whether the end of significant children ends their supervisor, as in OTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AutoShutdown {
-    /// It does not.
+    /// The supervisor keeps running.
     Never,
-    /// The first that ends does.
+    /// The supervisor ends when the first significant child ends.
     AnySignificant,
-    /// The last that ends does.
+    /// The supervisor ends when the last significant child ends.
     AllSignificant,
 }
 
 /// A restart budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intensity {
-    /// At most `max_restarts` within `within`; one crash more escalates. A crash counts while `now - then < within`.
+    /// Allows `max_restarts` within the window `within`, and escalates at the next crash. A crash counts while
+    /// `now - then < within`.
     Limited {
-        /// 0 to [`MAX_MAX_RESTARTS`]; 0 means that the first crash escalates.
+        /// The number of allowed restarts, from 0 to [`MAX_MAX_RESTARTS`]. With 0, the first crash escalates.
         max_restarts: u32,
         /// The length of the window in cluster time, above zero.
         within: Duration,
     },
-    /// Never escalates. Must be said.
+    /// Never escalates. A spec has to choose this explicitly.
     Unlimited,
 }
 
@@ -360,50 +367,50 @@ pub struct Backoff {
     pub base: Duration,
     /// The largest delay; at least `base`. Default 1 s.
     pub cap: Duration,
-    /// 1 to 100. Default 2.
+    /// The factor by which the delay grows, from 1 to 100. Default 2.
     pub factor: u32,
     /// Percent by which a delay may be shortened at random, 0 to 90. Default 50.
     pub jitter: u8,
-    /// A run that was healthy this long returns the delay to `base`. Default 5 s.
+    /// The delay returns to `base` after a run has been healthy for this long. Default 5 s.
     pub reset_after: Duration,
 }
 
 /// How a process is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shutdown {
-    /// The stop signal, then SIGKILL after this long.
+    /// Sends the stop signal, and SIGKILL after this time.
     Grace(Duration),
-    /// SIGKILL at once.
+    /// Sends SIGKILL at once.
     BrutalKill,
-    /// The stop signal, then waits for ever.
+    /// Sends the stop signal, and waits without a limit.
     Infinity,
 }
 
 /// How a process is known to be ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ready {
-    /// Once it has started.
+    /// The process is ready as soon as it has started.
     Started,
-    /// When this command first exits 0; run again and again, one at a time.
+    /// The process is ready when this command first exits with 0. The node repeats the command, one run at a time.
     Exec {
         /// The probe.
         command: Command,
-        /// Not ready after this long since the start: killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
         within: Duration,
         /// Pause between two probes. Default 200 ms.
         interval: Duration,
     },
-    /// When it sends `READY=1` to the socket in `$NOTIFY_SOCKET`.
+    /// The process is ready when it sends `READY=1` to the socket in `$NOTIFY_SOCKET`.
     Notify {
-        /// Not ready after this long since the start: killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
         within: Duration,
     },
-    /// When an HTTP request or a TCP connection first succeeds.
+    /// The process is ready when an HTTP request or a TCP connection first succeeds.
     Network {
         /// The probe. It is an added field, so that this variant never reaches a program that cannot read it.
         #[serde(default, with = "added::ReadyNetwork")]
         check: Box<NetworkCheck>,
-        /// Not ready after this long since the start: killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
         within: Duration,
         /// Pause between two probes. Default 200 ms.
         interval: Duration,
@@ -415,22 +422,22 @@ pub enum Ready {
 pub struct Place {
     /// Labels a node must have.
     pub require: BTreeSet<Label>,
-    /// Labels a node should have; more matches win.
+    /// Labels that a node should have. Nodes with more of them are preferred.
     pub prefer: BTreeSet<Label>,
-    /// The key of a label over whose values siblings with the same key are spread.
+    /// The key of a label. Siblings with the same `spread` are distributed over the values of that label.
     pub spread: Option<String>,
 }
 
-/// An exception to how an ending is treated.
+/// A rule that overrides how certain exits are treated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRule {
-    /// Which endings.
+    /// The exits to which the rule applies.
     pub when: ExitMatch,
-    /// What to do.
+    /// The action for those exits.
     pub action: ExitAction,
 }
 
-/// Which endings an [`ExitRule`] is for.
+/// The exits to which an [`ExitRule`] applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitMatch {
     /// The process exited with this code.
@@ -442,11 +449,11 @@ pub enum ExitMatch {
 /// What an [`ExitRule`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitAction {
-    /// Treat the ending as normal.
+    /// Treat the exit as normal.
     Ignore,
     /// Restart the child whatever its restart type, charged like a crash.
     Restart,
-    /// Leave the child down until `start`, or until its supervisor restarts. Nobody pays.
+    /// Leave the child down until `pando start`, or until its supervisor restarts. No budget is charged.
     Stop,
     /// Escalate at once, as if the supervisor's budget were spent.
     Escalate,
@@ -549,14 +556,14 @@ impl ProcessSpec {
 }
 
 impl ChildSpec {
-    /// The supervisor that a pool is: each of its processes as a child by its index. `None` for a child that is no pool.
-    /// A template has no children here.
+    /// Expands a pool into a supervisor with one child for each worker, named by its index. A template gets no
+    /// children. Returns `None` if this child is not a pool.
     pub fn as_supervisor(&self) -> Option<SupervisorSpec> {
         let Work::Pool(pool) = &self.work else { return None };
         self.with_workers((0..self.template().map_or(pool.count, |_| 0)).map(ChildId::index))
     }
 
-    /// The same with workers of these names.
+    /// Works like [`Self::as_supervisor`], with workers of these names.
     pub fn with_workers(&self, names: impl IntoIterator<Item = ChildId>) -> Option<SupervisorSpec> {
         let Work::Pool(Pool { count: _, intensity, process }) = &self.work else { return None };
         let worker = |id| ChildSpec {
@@ -577,7 +584,7 @@ impl ChildSpec {
 }
 
 impl Backoff {
-    /// The longest that the `n`-th delay (from 0) can be: no jitter.
+    /// The `n`-th delay (from 0) without jitter, which is its upper bound.
     pub fn longest(&self, n: u32) -> Duration {
         let mut delay = self.base;
         for _ in 0..n {
@@ -589,7 +596,7 @@ impl Backoff {
         delay.min(self.cap)
     }
 
-    /// The shortest that the `n`-th delay (from 0) can be: full jitter.
+    /// The `n`-th delay (from 0) with full jitter, which is its lower bound.
     pub fn shortest(&self, n: u32) -> Duration {
         // In u128, because a delay that nobody has checked yet may be as long as a `Duration` can be.
         let nanos = self.longest(n).as_nanos() * u128::from(100 - self.jitter.min(100)) / 100;
@@ -597,7 +604,7 @@ impl Backoff {
         Duration::new(seconds, u32::try_from(nanos % NANOS_PER_SECOND).unwrap_or_default())
     }
 
-    /// Whether the `n`-th delay (from 0) stands at the cap.
+    /// Whether the `n`-th delay (from 0) has reached the cap.
     pub fn is_at_cap(&self, n: u32) -> bool {
         self.longest(n) == self.cap
     }

@@ -2,7 +2,7 @@
 
 /// The known word that looks most like `word`, if one does.
 pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
-    // A word much longer than any of ours is no slip of the finger, and the measure takes the square of its length.
+    // A word much longer than any key is not a typo, and the comparison takes quadratic time.
     let word: String = word.chars().take(40).collect::<String>().to_lowercase();
     known
         .map(|candidate| (likeness(&word, &candidate.to_lowercase()), candidate))
@@ -16,11 +16,12 @@ pub(crate) fn is_one_slip_from(word: &str, known: &str) -> bool {
     word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1
 }
 
-/// From 0 to 1. One slip always counts as alike: the measure is too strict with words of two or three letters.
+/// The similarity of two words, from 0 to 1. A single typo always counts as similar, because Jaro-Winkler is too strict
+/// with words of two or three letters.
 fn likeness(word: &str, candidate: &str) -> f64 {
     let likeness = strsim::jaro_winkler(word, candidate);
     if is_one_slip_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
 }
 
-/// Words less alike than this do not look alike to a person.
+/// The least similarity at which a word is suggested.
 const ALIKE: f64 = 0.8;

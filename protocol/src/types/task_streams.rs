@@ -21,7 +21,7 @@ pub struct TaskCall {
     pub node: NodeName,
     /// The run.
     pub incarnation: Incarnation,
-    /// What to do.
+    /// The operation on the streams.
     pub step: StreamStep,
 }
 
@@ -64,7 +64,7 @@ pub enum TaskReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OutputPiece {
-    /// Whether they come from standard error.
+    /// Whether the bytes come from standard error.
     pub is_stderr: bool,
     /// The bytes.
     pub bytes: Bytes,

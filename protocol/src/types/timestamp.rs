@@ -53,10 +53,7 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
     }
 }
 
-/// Reads an age or a point in time, and returns the time since the Unix epoch.
-///
-/// # Errors
-/// The text is neither. The error gives examples.
+/// Reads an age such as `10m` or a point in time, and returns that time since the Unix epoch.
 pub fn since(text: &str) -> Result<Duration, String> {
     let now = human::now();
     let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));

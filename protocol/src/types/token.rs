@@ -22,13 +22,13 @@ pub enum TokenChange {
     Create {
         /// The name that events show.
         name: TokenName,
-        /// What its holder may do.
+        /// What the holder of the token may do.
         role: TokenRole,
-        /// The path to which it is limited.
+        /// The path to which the token is limited.
         path: Option<Path>,
-        /// For how many days it is valid.
+        /// The number of days for which the token is valid.
         days: u32,
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: TokenHash,
     },
     /// Removes a token.
@@ -48,7 +48,7 @@ pub enum TokenChange {
 pub struct Revocation {
     /// The name in the certificates.
     pub name: NodeName,
-    /// Those that were made until this time are refused. It counts milliseconds since the Unix epoch.
+    /// Certificates that were made until this time are refused. It counts milliseconds since the Unix epoch.
     pub until: u64,
 }
 
@@ -65,13 +65,13 @@ impl Revocation {
 pub struct TokenRow {
     /// The name that events show.
     pub name: TokenName,
-    /// What its holder may do.
+    /// What the holder of the token may do.
     pub role: TokenRole,
     /// If this is set, the token is valid only at and below this path.
     pub path: Option<Path>,
-    /// When it was created, in milliseconds since the Unix epoch.
+    /// When the token was created, in milliseconds since the Unix epoch.
     pub created: u64,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// When the token expires, in milliseconds since the Unix epoch.
     pub expires: u64,
 }
 
@@ -115,9 +115,6 @@ impl TokenHash {
 }
 
 /// Draws the secret of a new token. Its prefix lets scanners find a leaked one.
-///
-/// # Errors
-/// The system gives no random numbers.
 #[cfg(feature = "client")]
 pub fn new_secret() -> std::io::Result<String> {
     let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());

@@ -1,4 +1,4 @@
-//! What reading the cluster shows: rows with stable names, for tables and for JSON alike.
+//! The rows that queries return. Their field names are stable, and serve both tables and JSON.
 
 pub(crate) mod settled;
 
@@ -12,67 +12,68 @@ use crate::types::service::UnservedAddress;
 use crate::types::session::NodeRole;
 use crate::types::spec::Enforcement;
 
-/// What a member is.
+/// Whether a member is a supervisor or a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Kind {
-    /// An inner node.
+    /// A member that has children.
     Supervisor,
-    /// A leaf.
+    /// A member that runs a program.
     Process,
 }
 
-/// What a member does now.
+/// The current state of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum State {
-    /// Waits for a node with room.
+    /// The member waits for a node with free slots.
     Waiting,
-    /// Waits out the delay before a restart.
+    /// The member waits for the delay before its restart.
     BackingOff,
-    /// Assigned to a node, not started yet.
+    /// The run is assigned to a node, but has not started yet.
     Starting,
-    /// Started, but not ready yet or failing its liveness check.
+    /// The run has started, but is not ready yet or fails its liveness check.
     Started,
-    /// Ready; for a supervisor: up.
+    /// The process is ready, or the supervisor is up.
     Running,
-    /// Being stopped.
+    /// The member is being stopped.
     Stopping,
-    /// Stopped by an operator, by a rule of `on_exit`, or because its supervisor is down.
+    /// The member was stopped by an operator or by a rule of `on_exit`, or its supervisor is down.
     Stopped,
-    /// Ended, and not to be restarted.
+    /// The member has ended, and will not be restarted.
     Finished,
-    /// Its budget is spent, and it waits for an operator.
+    /// The member has exhausted its restart budget, and waits for an operator.
     Failed,
-    /// It may run: its node is silent, and `on_disconnect = keep` has it replaced by nothing.
+    /// The child may still run on a silent node, and its `on_disconnect` forbids a replacement for now.
     Unreachable,
 }
 
-/// The verdict on a member. New ones are appended: which matters more is not told by their order.
+/// The health of a member in one word. New variants are appended, so their order does not rank them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Verdict {
     /// The tree or child has failed and waits for an operator.
     Failed,
-    /// Stopped on purpose, or finished.
+    /// The member was stopped on purpose, or has finished.
     Stopped,
-    /// Waits for room, and `waiting` says for what.
+    /// The member cannot start yet, and the field `waiting` says why.
     Waiting,
-    /// Three endings in a row with the delay at its cap, or a worker that fails on every message:
-    /// something it depends on is down.
+    /// The member ended three times in a row with its backoff at the cap, or is a worker that fails on every message. A
+    /// dependency is probably down.
     Looping,
-    /// Restarted within the last 60 s.
+    /// The member was restarted within the last 60 s.
     Churning,
-    /// Fewer children ready than configured.
+    /// Fewer children are ready than the spec asks for.
     Short,
-    /// All is well.
+    /// The member runs, and has not crashed recently.
     Healthy,
-    /// Its node is silent and nothing is started in its place: waits for that node, or for an operator who knows it is gone.
+    /// The child's node is silent, and the child is not replaced. It waits for that node, or for an operator who
+    /// declares the node dead.
     Unreachable,
-    /// Stopped by an operator as dangerous to start.
+    /// The member is stopped, and marked as dangerous to start.
     Quarantined,
 }
 
@@ -80,92 +81,94 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct TreeRow {
-    /// Where it stands.
+    /// The path of the member.
     pub path: Path,
-    /// What it is.
+    /// Whether the member is a supervisor or a process.
     pub kind: Kind,
-    /// What it does now.
+    /// The current state of the member.
     pub state: State,
-    /// How that is judged.
+    /// The health of the member in one word.
     pub verdict: Verdict,
-    /// Where its run is.
+    /// The node of the current run.
     pub node: Option<NodeName>,
-    /// Its run.
+    /// The current run.
     pub incarnation: Option<Incarnation>,
-    /// The process on that node.
+    /// The process id on that node.
     pub pid: Option<u32>,
     /// Milliseconds of cluster time since the run was reported started.
     pub uptime_ms: Option<u64>,
-    /// Its status and resource usage, if its node was asked and has answered.
+    /// The status and resource usage of the run, if its node was asked and has answered.
     #[serde(default, with = "added::RowLive")]
     pub live: Option<Box<LiveRun>>,
-    /// Its restarts after it had ended by itself, whoever paid for them. Stops and node losses do not count.
+    /// The number of restarts after the member had ended by itself, whether or not a budget was charged. Stops and node
+    /// losses do not count.
     pub restarts: u64,
-    /// Those of the last 60 s, without normal exits that cost nothing. A supervisor has the sum of all below it.
+    /// The number of such restarts in the last 60 s, without uncharged normal exits. A supervisor has the sum of all
+    /// members below it.
     pub restart_rate: u32,
-    /// Ready children at and below it.
+    /// The number of ready children at and below the member.
     pub alive: u32,
-    /// Children at and below it that should run.
+    /// The number of children at and below the member that should run.
     pub configured: u32,
-    /// What it waits for, with the reason.
+    /// What the member waits for, and why.
     pub waiting: Option<String>,
-    /// What stands in its mailbox, where it has one; a pool has it, and not its workers.
+    /// The message counts of the member's mailbox, if it has one. In a pool, only the pool's row has them.
     pub mailbox: Option<MailboxDepth>,
 }
 
-/// What stands in a mailbox, in `pando tree`.
+/// The message counts of a mailbox, in `pando tree`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MailboxDepth {
-    /// Messages to be handed out, those in a delay or waiting for a verdict included.
+    /// The number of messages that wait for delivery, including those that are delayed or held back after a crash.
     pub waiting: u64,
-    /// Messages held by workers.
+    /// The number of messages that workers hold.
     pub in_flight: u64,
-    /// Dead letters.
+    /// The number of dead letters.
     pub dead: u64,
 }
 
-/// One kept spec of a tree, in `pando revert --list`.
+/// One stored spec of a tree, in `pando revert --list`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct SpecRow {
-    /// Counts the specs of the tree from 1.
+    /// The number of the spec. Each tree counts its specs from 1.
     pub number: u64,
-    /// When it was applied, in milliseconds since the Unix epoch. It is unknown if an older release applied it.
+    /// When the spec was applied, in milliseconds since the Unix epoch. It is unknown if an older release applied it.
     pub applied: Option<u64>,
     /// Whether the tree has this spec now.
     pub current: bool,
     /// Whether a revert without a number restores this spec.
     pub previous: bool,
-    /// Whether all its rolling updates have finished at some time.
+    /// Whether all rolling updates of this spec have finished at some time.
     pub complete: bool,
 }
 
-/// Equal endings of a member, folded.
+/// One or more consecutive runs of a member that ended in the same way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct HistoryRow {
-    /// The last run that ended so.
+    /// The last of these runs.
     pub incarnation: Option<Incarnation>,
-    /// Where it ran.
+    /// The node of that run.
     pub node: Option<NodeName>,
-    /// Why it ended.
+    /// Why the run ended.
     pub cause: CauseRow,
-    /// Whether a restart budget paid.
+    /// Whether a restart budget was charged.
     pub charged: bool,
-    /// Who paid, or why nobody did.
+    /// A text that says which budget or message was charged, or why none was.
     pub payer: String,
-    /// What was decided.
+    /// A text that says what the supervisor did next.
     pub decision: String,
-    /// How many in a row ended so.
+    /// The number of consecutive runs that ended in this way.
     pub count: u64,
-    /// The wall-clock time of the first, in milliseconds since the Unix epoch, by the leader of then.
+    /// When the first of them ended, in milliseconds since the Unix epoch, by the clock of the leader at that time.
     pub first: u64,
-    /// The wall-clock time of the last.
+    /// When the last of them ended, in milliseconds since the Unix epoch.
     pub last: u64,
-    /// For an escalation, all levels below it: the process that crashed last stands last.
+    /// For an escalation, the causes that led to it. The crashed process comes last.
     pub chain: Vec<CauseRow>,
-    /// For an escalation, the newest of the earlier crashes that stood in the window, the oldest first.
+    /// For an escalation, the latest of the earlier crashes in the budget's window, the oldest first.
     pub earlier: Vec<CauseRow>,
 }
 
@@ -173,15 +176,15 @@ pub struct HistoryRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct CauseRow {
-    /// What ended.
+    /// The member that ended.
     pub path: Path,
-    /// The class.
+    /// The class of the cause.
     pub class: CauseClass,
     /// The exit code.
     pub code: Option<u8>,
     /// The signal, by name.
     pub signal: Option<String>,
-    /// One sentence.
+    /// The cause as a sentence.
     pub message: String,
     /// The last lines of standard error.
     pub stderr: String,
@@ -201,30 +204,30 @@ impl From<&Cause> for CauseRow {
     }
 }
 
-/// Why a member is as it is, and what happens next.
+/// Why a member is in its state, and what happens next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Explanation {
-    /// The member as in `tree`.
+    /// The member's row in `pando tree`.
     pub row: TreeRow,
-    /// What it does, in a sentence.
+    /// What the member does now, as a sentence.
     pub now: String,
     /// What happens next, in a sentence.
     pub next: String,
-    /// When it gives up, in a sentence.
+    /// When the member's supervisor gives up, as a sentence.
     pub gives_up: String,
-    /// The state of the rolling update at or below it, in a sentence.
+    /// The state of the rolling update at or below the member, as a sentence.
     #[serde(default, with = "added::ExplainedUpdate")]
     pub update: Option<String>,
-    /// The newest ending at or below it, with all levels below that.
+    /// The cause of the latest exit at or below the member, with all its levels.
     pub last: Option<CauseChain>,
-    /// The crashes that stand in the window of the budget that covers it: the oldest first.
+    /// The crashes in the window of the budget that covers the member, the oldest first.
     pub window: Vec<Cause>,
-    /// Nodes that were lost while it ran there, with how often.
+    /// The nodes that were lost while the member ran there, each with the number of losses.
     pub node_losses: Vec<(NodeName, u64)>,
-    /// Nodes on which its start failed, with why.
+    /// The nodes on which the member failed to start, each with the reason.
     pub start_failures: Vec<(NodeName, String)>,
-    /// Recent failed starts at or below it, with their times.
+    /// The recent failed starts at or below the member, with their times.
     #[serde(default, with = "added::AvoidedNodes")]
     pub avoided_nodes: Vec<StartFailure>,
 }
@@ -251,58 +254,58 @@ pub struct StartFailure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct NodeRow {
-    /// Its name.
+    /// The name of the node.
     pub name: NodeName,
-    /// What it is.
+    /// Whether the node is a voter or an agent.
     pub role: NodeRole,
-    /// Whether it has a session.
+    /// The state of the node.
     pub state: NodeState,
-    /// Its newest session.
+    /// The newest session of the node.
     pub session: Option<SessionId>,
-    /// Milliseconds since the leader heard the beat that renewed its lease last; `None` without a session, and where only the
-    /// leader could tell.
+    /// Milliseconds since the leader received the beat that last renewed the lease. It is `None` if the node has no
+    /// session, or if the answer does not come from the leader.
     pub lease_age_ms: Option<u64>,
-    /// The node process; `None` while it has no session.
+    /// The process id of the node. It is `None` while the node has no session.
     pub pid: Option<u32>,
-    /// The children assigned to it.
+    /// The number of children that are assigned to the node.
     pub children: u32,
-    /// Slots taken.
+    /// The number of slots in use.
     pub used: u32,
-    /// Slots in all.
+    /// The total number of slots.
     pub slots: u32,
-    /// Its labels, `key=value`.
+    /// The labels of the node, as `key=value`.
     pub labels: Vec<String>,
-    /// The limits that it can enforce. It is `None` for a node of an older version.
+    /// The limits that the node can enforce. It is `None` for a node of an older version.
     #[serde(default, with = "added::RowEnforces")]
     pub enforces: Option<Box<Enforcement>>,
-    /// How often it was lost.
+    /// How often the node was lost.
     pub losses: u64,
-    /// Where it answers.
+    /// The `host:port` at which the node answers.
     pub address: String,
-    /// The programs that it recently failed to start; at most ten.
+    /// At most ten programs that the node recently failed to start.
     #[serde(default, with = "added::NodeStartFailures")]
     pub start_failures: Vec<StartFailure>,
-    /// The service addresses on which it cannot listen.
+    /// The service addresses on which the node cannot listen.
     #[serde(default, with = "added::RowUnserved")]
     pub unserved: Vec<UnservedAddress>,
 }
 
-/// Whether a node has a session.
+/// The state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum NodeState {
-    /// It has.
+    /// The node has a session.
     Up,
-    /// It was told to go and stops what it runs.
+    /// The node is shutting down, and stops its children.
     Leaving,
-    /// It has none.
+    /// The node has no session.
     Down,
-    /// An operator drains it, and children are still to leave it.
+    /// An operator drains the node, and some children have not moved yet.
     Draining,
-    /// It is drained: nothing runs there, and it gets no work.
+    /// The node is drained. It runs no children, and gets no new ones.
     Drained,
-    /// It is silent, and children of it that are kept may run on.
+    /// The node is silent, and children that outlive its lease may still run there.
     Unreachable,
 }
 
@@ -342,63 +345,65 @@ pub struct BuildRow {
 /// One voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoterRow {
-    /// Its name.
+    /// The name of the voter.
     pub name: NodeName,
-    /// Its Raft id: random, made with its data folder.
+    /// The Raft id, which is drawn at random when the data folder is created.
     pub raft_id: u64,
-    /// Where it answers.
+    /// The `host:port` at which the voter answers.
     pub address: String,
-    /// Log entries that it is behind the leader; `None` where only the leader could tell.
+    /// The number of log entries by which the voter is behind the leader. It is `None` unless the leader answers the
+    /// query.
     pub lag: Option<u64>,
 }
 
-/// One that takes part in Raft.
+/// A voter or learner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MemberRow {
-    /// Its name.
+    /// The name of the node.
     pub name: NodeName,
-    /// Its Raft id: random, made with its data folder.
+    /// The Raft id, which is drawn at random when the data folder is created.
     pub raft_id: u64,
-    /// What it is.
+    /// Whether the node is a voter or a learner.
     pub role: MemberRole,
-    /// Where it answers.
+    /// The `host:port` at which the node answers.
     pub address: String,
-    /// Log entries that it is behind the leader; `None` where only the leader could tell.
+    /// The number of log entries by which the node is behind the leader. It is `None` unless the leader answers the
+    /// query.
     pub lag: Option<u64>,
-    /// Whether it answered the leader within the last second; `None` where only the leader could tell.
+    /// Whether the node answered the leader within the last second. It is `None` unless the leader answers the query.
     pub answers: Option<bool>,
 }
 
-/// What a member is in Raft.
+/// The role of a node in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum MemberRole {
     /// Holds the log and counts for majorities.
     Voter,
-    /// Holds the log and counts for nothing.
+    /// Holds the log, but does not count for majorities.
     Learner,
 }
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRow {
-    /// From 1, by one.
+    /// The number of the event. Events count from 1 without gaps.
     pub number: u64,
     /// Cluster time in milliseconds.
     pub cluster_time_ms: u64,
-    /// Wall-clock time in milliseconds since the Unix epoch, by the leader of then.
+    /// The time in milliseconds since the Unix epoch, by the clock of the leader at that time.
     pub at: u64,
-    /// The kind, a stable word: `child_exited`.
+    /// The stable name of the kind of event, such as `child_exited`.
     pub kind: String,
-    /// The member it is about.
+    /// The member that the event is about.
     pub path: Option<Path>,
-    /// The node it is about.
+    /// The node that the event is about.
     pub node: Option<NodeName>,
-    /// The story in a sentence.
+    /// What happened, as a sentence.
     pub text: String,
-    /// Who made the request that caused it: the name in a certificate, or `token NAME`.
+    /// The author of the request that caused the event: the name in a certificate, or `token NAME`.
     #[serde(default, with = "added::EventRowAuthor")]
     pub by: Option<String>,
 }

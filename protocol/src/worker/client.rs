@@ -1,8 +1,8 @@
-//! The worker's side in Rust.
+//! The worker's side of the connection to its node.
 //!
 //! ```text
-//!   Worker::connect() ── run(handle) ──► a future a message, as many at once as wanted
-//!                  └──── next(), started(), done(), failed(), returned(): the same by hand
+//!   Worker::connect() ── run(handle) ──► one future for each message, up to `concurrency` at once
+//!                  └──── next(), started(), done(), failed(), returned(): the same steps, called one by one
 //! ```
 
 use std::collections::{HashSet, VecDeque};
@@ -25,49 +25,50 @@ use crate::types::mail::effects::Effects;
 /// The variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";
 
-/// Bytes that are read at once.
+/// The most bytes in one read from the socket.
 const READ_BYTES: usize = 64 << 10;
-/// Lines that were said wait for company up to this many bytes.
+/// Outgoing lines are buffered until a flush, or until they have this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// Why a worker cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// There is no socket.
+    /// The variable with the path of the socket is not set.
     #[error("{SOCKET_VARIABLE} is not set: a worker is a child of Pando whose spec has a mailbox")]
     NoSocket,
-    /// Nobody answers there.
+    /// The connection to the socket failed.
     #[error("cannot connect to {path}")]
     Connect {
-        /// The socket.
+        /// The path of the socket.
         path: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// The socket failed.
+    /// Reading from the socket or writing to it failed.
     #[error("cannot {what} the node")]
     Io {
-        /// What was tried.
+        /// The operation that failed, as words for the error text.
         what: &'static str,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// The node says what no node says.
+    /// The node sent a line that is not valid in the protocol.
     #[error("the node sent a line that this worker does not understand: {0}")]
     Misunderstood(String),
-    /// The node could not take a line of this worker.
+    /// The node refused a line of this worker.
     #[error("the node refused a line of this worker: {0}")]
     Refused(String),
 }
 
-/// Says from within a long handling that it goes on.
+/// A handle with which a long-running handler reports progress.
 #[derive(Debug, Clone)]
 pub struct Progress(mpsc::UnboundedSender<String>);
 
 impl Progress {
-    /// The handling of this message goes on: its timeout counts from now again. Nothing where it is settled already.
+    /// Reports progress on this message, which restarts its timeout. This does nothing if the message is already
+    /// settled.
     pub fn say(&self, id: &str) {
-        // Nobody hears it where the worker has ended.
+        // The send fails only if the worker has ended.
         _ = self.0.send(id.to_owned());
     }
 }
@@ -93,9 +94,9 @@ pub struct Worker {
     stream: UnixStream,
     lines: Lines,
     waiting: VecDeque<Delivery>,
-    /// Messages that are worked on, by their ids: of no other may the node hear that it goes on.
+    /// The ids of the started messages. The node accepts progress reports only for these.
     working_on: HashSet<String>,
-    /// Lines that were said and not written, from `written` on.
+    /// The outgoing lines. The bytes from `written` on are not written yet.
     said: Vec<u8>,
     written: usize,
     starts: bool,
@@ -109,19 +110,13 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Connects to the node that runs this process.
-    ///
-    /// # Errors
-    /// This is no worker, or its node does not answer.
+    /// Connects to the node that runs this process. Fails if the process is not a worker.
     pub async fn connect() -> Result<Self, WorkerError> {
         let path = env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty()).ok_or(WorkerError::NoSocket)?;
         Self::connect_to(Path::new(&path)).await
     }
 
-    /// Connects to a socket that another way than [`SOCKET_VARIABLE`] led to.
-    ///
-    /// # Errors
-    /// Nobody answers there.
+    /// Connects to the socket at `path` instead of the one in [`SOCKET_VARIABLE`].
     pub async fn connect_to(path: &Path) -> Result<Self, WorkerError> {
         let connected = UnixStream::connect(path).await;
         let stream = connected.map_err(|source| WorkerError::Connect { path: path.to_owned(), source })?;
@@ -143,36 +138,36 @@ impl Worker {
         })
     }
 
-    /// Whether it says when it starts to work on a message. [`Self::run`] then does; whoever calls [`Self::next`] says
-    /// [`Self::started`]. Default false: it gets one message at a time.
+    /// Sets whether the worker reports when it starts a message. [`Self::run`] then does so by itself, and a caller of
+    /// [`Self::next`] must call [`Self::started`]. The default is false, and the worker then gets one message at a
+    /// time.
     pub fn starts(mut self, starts: bool) -> Self {
         self.starts = starts;
         self
     }
 
-    /// Most messages that it holds at once, at least 1; needs [`Self::starts`]. Default: what the mailbox says.
+    /// Sets the most messages that the worker holds at once, at least 1. This needs [`Self::starts`]. The default is
+    /// the `prefetch` of the mailbox.
     pub fn prefetch(mut self, prefetch: u32) -> Self {
         self.prefetch = Some(prefetch.max(1));
         self
     }
 
-    /// Most messages that [`Self::run`] works on at once, at least 1. Default 1. More than 1 implies
-    /// [`Self::starts`] there. After a crash with several started, they are retried in halves.
+    /// Sets the most messages that [`Self::run`] handles at once, at least 1. The default is 1, and a higher value
+    /// implies [`Self::starts`]. If the worker crashes with several started messages, they are retried in halves.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
     }
 
-    /// A way to say from within a handling that it goes on. Who takes messages by [`Self::next`] has it told by [`Self::flush`].
+    /// A handle with which a handler reports progress. A caller of [`Self::next`] must call [`Self::flush`] to send the
+    /// reports.
     pub fn progress(&self) -> Progress {
         Progress(self.progress.0.clone())
     }
 
-    /// Handles messages until the node says stop, SIGTERM comes, or the node is gone. What is being handled then is finished, and
-    /// the rest given back. If the handler panics, only its own message fails.
-    ///
-    /// # Errors
-    /// The connection failed, or one side does not keep to the protocol.
+    /// Handles messages until the node sends `stop`, SIGTERM arrives, or the node is gone. The worker then finishes the
+    /// started messages, and returns the others to the node. If the handler panics, only its own message fails.
     pub async fn run<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message) -> F,
@@ -183,9 +178,6 @@ impl Worker {
     }
 
     /// Like [`Self::run`], for a handler that also wants the details of each message.
-    ///
-    /// # Errors
-    /// The connection failed, or one side does not keep to the protocol.
     pub async fn run_with_details<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message, MessageDetails) -> F,
@@ -196,9 +188,6 @@ impl Worker {
     }
 
     /// Like [`Self::run`], for a handler that also wants the key and its state as bytes. It may return [`Effects`].
-    ///
-    /// # Errors
-    /// The connection failed, or one side does not keep to the protocol.
     pub async fn run_deliveries<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Delivery) -> F,
@@ -220,7 +209,7 @@ impl Worker {
                 }
                 begun.push(delivery);
             }
-            // Before any of them is worked on: a crash must find the node told.
+            // Flush `started` before any handler runs, so that the node can blame the right message after a crash.
             self.flush().await?;
             for delivery in begun {
                 let id = delivery.message.id.clone();
@@ -245,10 +234,8 @@ impl Worker {
         }
     }
 
-    /// The next message. `None`: stop, or the node is gone; what had come and was not taken is given back.
-    ///
-    /// # Errors
-    /// The connection failed, or one side does not keep to the protocol.
+    /// The next message. Returns `None` if the node sends `stop` or is gone. After a `stop`, the messages that were
+    /// received but not taken go back to the node.
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
         self.say_ready(None);
         loop {
@@ -264,14 +251,15 @@ impl Worker {
         }
     }
 
-    /// It works on this one from now on. [`Self::flush`] before it does: a crash must find the node told.
+    /// Reports that the worker starts this message. Call [`Self::flush`] before you handle it, so that the node can
+    /// blame the right message after a crash.
     pub fn started(&mut self, id: &str) {
         self.working_on.insert(id.to_owned());
         self.say(&FromWorker::Started { id: id.to_owned() });
     }
 
-    /// The message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the message is
-    /// still done, and a sender that asked gets an error.
+    /// Reports that the message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the
+    /// message is still done, and a sender that asked gets an error.
     pub fn done(&mut self, id: &str, reply: impl Into<Reply>) {
         let Reply(mut effects) = reply.into();
         let done = if is_plain(&effects) {
@@ -296,7 +284,7 @@ impl Worker {
         effects.check_size().map_err(Failure::reject)
     }
 
-    /// It could not be handled.
+    /// Reports that the message could not be handled.
     pub fn failed(&mut self, id: &str, Failure { error, consequence }: &Failure) {
         if matches!(consequence, Consequence::Quit | Consequence::Crash) {
             if *consequence == Consequence::Quit {
@@ -312,16 +300,13 @@ impl Worker {
         });
     }
 
-    /// It was not worked on: another worker gets it.
+    /// Returns a message that the worker has not worked on. Another worker gets it.
     pub fn returned(&mut self, id: &str) {
         self.leaves_off(id);
         self.say(&FromWorker::Returned { ids: vec![id.to_owned()] });
     }
 
-    /// Writes what was said. [`Self::next`] does so before it waits.
-    ///
-    /// # Errors
-    /// The node does not hear any more.
+    /// Writes all buffered lines to the node. [`Self::next`] does so before it waits.
     pub async fn flush(&mut self) -> Result<(), WorkerError> {
         self.hear_progress();
         while self.written < self.said.len() {
@@ -350,13 +335,13 @@ impl Worker {
     fn take_up(&mut self) -> Option<Delivery> {
         let delivery = self.waiting.pop_front()?;
         if !self.starts {
-            self.working_on.insert(delivery.message.id.clone()); // Getting it is starting it.
+            self.working_on.insert(delivery.message.id.clone()); // Such a worker starts a message when it receives it.
         }
         Some(delivery)
     }
 
-    /// What is said of a message before it is settled goes before that: the node holds it against a worker when it hears of one
-    /// that the worker does not hold.
+    /// Marks a message as no longer in progress. Its pending progress reports go first, because the node counts a
+    /// report for a settled message as a protocol error.
     fn leaves_off(&mut self, id: &str) {
         self.hear_progress();
         self.working_on.remove(id);
@@ -381,7 +366,8 @@ impl Worker {
         }
     }
 
-    /// Whoever says much without [`Self::flush`] keeps it in memory; what the node holds for this worker bounds it.
+    /// Buffers a line. Without [`Self::flush`] the buffer can grow, but the messages that the node has delivered limit
+    /// it.
     fn say(&mut self, word: &FromWorker) {
         word.write(&mut self.said);
         if self.said.len() - self.written >= WRITE_BYTES
@@ -391,11 +377,11 @@ impl Worker {
         }
     }
 
-    /// Nothing more is worked on: what waits goes back.
+    /// Stops taking messages, and returns the waiting ones to the node.
     fn give_back(&mut self) {
         self.is_over = true;
         let ids: Vec<String> = self.waiting.drain(..).map(|delivery| delivery.message.id).collect();
-        // In a few lines: none may be too long.
+        // The ids are split over several lines, so that no line is too long.
         for ids in ids.chunks(100) {
             self.say(&FromWorker::Returned { ids: ids.to_vec() });
         }
@@ -434,7 +420,7 @@ where
     handling.await.map_err(Failure::of_panic)?.map(Into::into)
 }
 
-/// Reads once; 0 at the end. Dropped before it returns, it has read nothing.
+/// Reads once, and returns 0 at the end of the stream. This is cancel-safe.
 async fn read(stream: &UnixStream, lines: &mut Lines) -> io::Result<usize> {
     loop {
         stream.readable().await?;

@@ -16,10 +16,7 @@ use crate::types::mail::effects::{Effects, FollowUp, StateChange};
 use crate::types::mail::{Headers, NewMessage, Payload};
 use crate::types::schedule::MAX_DELAY;
 
-/// Reads follow-ups from a series of JSON objects, which have the fields of the entries of `send` in a `done` line.
-///
-/// # Errors
-/// A sentence that names the follow-up and its mistake.
+/// Reads follow-ups from a sequence of JSON objects, which have the fields of the entries of `send` in a `done` line.
 pub fn parse_follow_ups(json: &[u8]) -> Result<Vec<FollowUp>, String> {
     let objects = serde_json::Deserializer::from_slice(without_bom(json)).into_iter::<FollowUpFields>();
     follow_ups(objects.map(|fields| fields.map_err(|error| error.to_string())))
@@ -68,7 +65,7 @@ pub(super) fn names_a_target(send: &RawField) -> bool {
     entries.is_some_and(|entries| entries.iter().any(|entry| has_target(entry)))
 }
 
-/// Whether a plain `done` says the same.
+/// Whether the effects hold at most a reply, so that a plain `done` line is enough.
 pub(super) fn is_plain(effects: &Effects) -> bool {
     effects.state == StateChange::Keep && effects.follow_ups.is_empty()
 }

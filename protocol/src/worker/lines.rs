@@ -1,29 +1,30 @@
-//! Bytes cut into lines, never keeping more than one line may have.
+//! Splits a byte stream into lines, and never buffers more than the limit of one line.
 
 use crate::types::input::without_bom;
 
 /// A buffer that has grown beyond this is freed once it is empty.
 const IDLE_CAPACITY: usize = 512 << 10;
 
-/// Cuts what it is given into lines.
+/// A buffer that splits the pushed bytes into lines.
 #[derive(Debug)]
 pub struct Lines {
     limit: usize,
     bytes: Vec<u8>,
-    /// Where the first line begins that was not given.
+    /// The offset of the first line that has not been returned yet.
     from: usize,
-    /// Up to here there is no end of that line.
+    /// The offset up to which the buffer has been searched for the end of that line.
     looked: usize,
-    /// Bytes that were dropped of a line that is too long, since that was last said. `None` within limits.
+    /// The bytes of an oversized line that were dropped since the last `TooLong`. It is `None` while the line is within
+    /// the limit.
     skipped: Option<usize>,
 }
 
 /// A line without its end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Line<'l> {
-    /// A whole one.
+    /// A complete line.
     Whole(&'l [u8]),
-    /// One that is too long, and dropped: said once for each time that it exceeds the limit.
+    /// A line that is too long, and is dropped. A very long line yields this once for each multiple of the limit.
     TooLong,
 }
 
@@ -33,7 +34,7 @@ impl Lines {
         Self { limit, bytes: Vec::new(), from: 0, looked: 0, skipped: None }
     }
 
-    /// Takes what was read.
+    /// Appends bytes from the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.from);
         self.looked -= self.from;
@@ -51,7 +52,7 @@ impl Lines {
         }
     }
 
-    /// The next line, empty ones left out. `None`: more is to be read.
+    /// The next line that is not blank. Returns `None` if more input is needed.
     pub fn next_line(&mut self) -> Option<Line<'_>> {
         loop {
             let Some(length) = self.bytes[self.looked..].iter().position(|byte| *byte == b'\n') else {
@@ -71,7 +72,7 @@ impl Lines {
         }
     }
 
-    /// Looks at what has no end yet. Whether it exceeds the limit, once more.
+    /// Drops the unfinished line if it is too long. Returns whether it has exceeded the limit once more.
     fn unfinished(&mut self) -> bool {
         let length = self.bytes.len() - self.from;
         self.looked = self.bytes.len();

@@ -29,7 +29,7 @@ pub(super) enum Consequence {
 }
 
 impl Failure {
-    /// It may be handled another time: the attempt is charged.
+    /// A failure that may be temporary. An attempt is charged, and the message is retried if it has attempts left.
     pub fn retry(error: impl fmt::Display) -> Self {
         Self { error: error.to_string(), consequence: Consequence::Retry }
     }
@@ -39,7 +39,7 @@ impl Failure {
         Self { error: error.to_string(), consequence: Consequence::RetryAfter(delay) }
     }
 
-    /// It can never be handled: it is set aside at once.
+    /// A permanent failure. The message becomes a dead letter at once.
     pub fn reject(error: impl fmt::Display) -> Self {
         Self { error: error.to_string(), consequence: Consequence::Reject }
     }
@@ -72,7 +72,7 @@ impl Failure {
     }
 }
 
-/// Any error, also an `anyhow::Error`, is a failure that may pass. Its text includes its causes.
+/// Turns any error, also an `anyhow::Error`, into a failure that is retried. Its text includes its causes.
 impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Failure {
     fn from(error: E) -> Self {
         let error = error.into();

@@ -47,25 +47,25 @@ impl TestMessage {
         Self(Delivery::new(Message { id: "#1".into(), attempt: 1, life: 1, payload, headers: Headers::new() }))
     }
 
-    /// Gives it a key.
+    /// Gives the message a key.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.0.key = Some(key.into());
         self
     }
 
-    /// Gives its key a state. Panics if the state cannot be written as JSON.
+    /// Gives the message's key a state. Panics if the state cannot be written as JSON.
     pub fn state(mut self, state: impl Serialize) -> Self {
         self.0.state = Some(json("the state", &state));
         self
     }
 
-    /// Gives it a header.
+    /// Gives the message a header.
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.0.message.headers.insert(name.into(), value.into());
         self
     }
 
-    /// Makes it this attempt. After the first one, it counts as redelivered.
+    /// Sets the number of the attempt. After the first one, the message counts as redelivered.
     pub fn attempt(mut self, attempt: u32) -> Self {
         (self.0.message.attempt, self.0.details.redelivered) = (attempt, attempt > 1);
         self
@@ -73,9 +73,8 @@ impl TestMessage {
 
     /// Runs the handler. A panic of the handler reaches the caller.
     ///
-    /// # Errors
-    /// The handler failed, or a cluster would refuse its effects. Only a cluster can tell whether the target of a follow-up
-    /// exists and is allowed.
+    /// Fails if the handler fails, or if a cluster would refuse its effects. Only a cluster can tell whether the target
+    /// of a follow-up exists and is allowed.
     pub async fn run<B, S, R>(
         self,
         handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,

@@ -39,8 +39,7 @@ use crate::types::mail::{Headers, NewMessage, Payload};
 /// }
 /// ```
 ///
-/// # Errors
-/// This process is no worker, or the connection to its node failed.
+/// Fails if this process is not a worker, or if the connection to its node fails.
 pub async fn serve<B, S, R>(
     concurrency: usize,
     handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
@@ -55,9 +54,6 @@ where
 
 impl Worker {
     /// Like [`serve`], with the settings of this connection.
-    ///
-    /// # Errors
-    /// The connection failed, or one side does not keep to the protocol.
     pub async fn serve<B, S, R>(
         self,
         handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
@@ -93,18 +89,16 @@ pub struct Incoming<B, S = ()> {
     pub redelivered: bool,
     /// The headers.
     pub headers: Headers,
-    /// In a cell, so that a handler can send parts of the message itself.
+    /// The follow-ups so far. The cell lets a handler call `send` while it borrows other fields of the message.
     follow_ups: RefCell<Vec<FollowUp>>,
     is_state_deleted: bool,
-    /// A test has none.
+    /// The handle for progress reports. It is `None` in a test.
     progress: Option<Progress>,
 }
 
 impl<B, S> Incoming<B, S> {
-    /// Adds a follow-up message for the mailbox `to`. It is sent only if the handler succeeds.
-    ///
-    /// # Errors
-    /// `to` is no path, or the body cannot be written as JSON.
+    /// Adds a follow-up message for the mailbox `to`. It is sent only if the handler succeeds. Fails if `to` is not a
+    /// path, or if the body cannot be written as JSON.
     pub fn send(&self, to: &str, body: impl Serialize) -> Result<Outgoing<'_>, Failure> {
         let to = path(to).map_err(|why| Failure::reject(format!("cannot send a follow-up: {why}")))?;
         let message = NewMessage::of(to_json("a follow-up", &body)?);
@@ -137,28 +131,28 @@ pub struct Outgoing<'m> {
 }
 
 impl Outgoing<'_> {
-    /// Gives it a key.
+    /// Gives the follow-up a key.
     pub fn key(self, key: impl Into<String>) -> Self {
         let key = key.into();
         self.change(|one| one.message = one.message.clone().with_key(key))
     }
 
-    /// Schedules it for later.
+    /// Schedules the follow-up for later.
     pub fn delay(self, delay: Duration) -> Self {
         self.change(|one| one.delay = delay)
     }
 
-    /// Makes it a dead letter if it waits for a worker this long.
+    /// Makes the follow-up a dead letter if it waits for a worker this long.
     pub fn expires(self, after: Duration) -> Self {
         self.change(|one| one.message = one.message.clone().expiring_after(after))
     }
 
-    /// Gives it an id. A mailbox that knows this id does not accept the message again.
+    /// Gives the follow-up an id. A mailbox that knows this id does not accept the message again.
     pub fn id(self, id: &str) -> Self {
         self.change(|one| one.message.id = Some(id.into()))
     }
 
-    /// Gives it a header.
+    /// Gives the follow-up a header.
     pub fn header(self, name: &str, value: &str) -> Self {
         self.change(|one| _ = one.message.headers.insert(name.into(), value.into()))
     }
@@ -184,7 +178,7 @@ where
     let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
         .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
     let state: S = read_state(state.as_ref())?;
-    // The stored bytes may differ from these in their layout, which is no change.
+    // The stored bytes may be formatted differently, so the comparison uses the state as this type writes it.
     let before = to_json("the state", &state)?;
     let (redelivered, follow_ups) = (details.redelivered, RefCell::default());
     let mut message =

@@ -1,4 +1,4 @@
-//! The lines themselves.
+//! The lines of the worker protocol, and their JSON encoding.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ use crate::types::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Its id.
+    /// The id of the message.
     pub id: String,
-    /// The attempt of this life, from 1: charged ones before it, and this one.
+    /// The number of charged attempts since the message was sent or last redriven, plus one.
     pub attempt: u32,
-    /// The life, from 1: one more with each redrive.
+    /// The number of times that the message was redriven, plus one.
     pub life: u32,
-    /// Its payload.
+    /// The payload of the message.
     pub payload: Payload,
-    /// Its headers.
+    /// The headers of the message.
     pub headers: Headers,
 }
 
-/// What the line of a message says beside the [`Message`].
+/// The fields in the line of a message that [`Message`] does not have.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessageDetails {
@@ -45,22 +45,22 @@ impl MessageDetails {
     }
 }
 
-/// All that the line of a message says.
+/// A message with all fields of its line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delivery {
     /// The message.
     pub message: Message,
-    /// Its details.
+    /// The details of the message.
     pub details: MessageDetails,
-    /// Its key.
+    /// The key of the message.
     pub key: Option<String>,
-    /// The state of its key. It is `None` if the key has no state.
+    /// The state of the key. It is `None` if the key has no state.
     pub state: Option<Payload>,
 }
 
 impl Delivery {
-    /// A message as the cluster hands it out. What its reserved headers say moves into the other fields.
+    /// Wraps a message as the cluster delivers it. The values of its reserved headers move into the other fields.
     pub fn new(mut message: Message) -> Self {
         let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
         let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
@@ -93,11 +93,11 @@ impl Delivery {
 pub enum ToWorker {
     /// A message to work on.
     Message(Message),
-    /// Finish or give back what is held, and exit.
+    /// The worker must finish or return its messages, and exit.
     Stop,
-    /// A line of the worker's could not be taken.
+    /// The node has refused a line of the worker.
     Error {
-        /// Why.
+        /// The reason for the refusal.
         error: String,
     },
 }
@@ -105,60 +105,60 @@ pub enum ToWorker {
 /// A line from a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FromWorker {
-    /// It is ready for messages.
+    /// The worker is ready for messages.
     Ready {
-        /// Whether it says when it starts to work on one.
+        /// Whether the worker reports when it starts a message.
         starts: bool,
-        /// Most that it wants to hold, at least 1; `None`: what its mailbox says.
+        /// The most messages that the worker wants to hold, at least 1. `None` means the `prefetch` of its mailbox.
         prefetch: Option<u32>,
-        /// How many messages it handles at once. If this is `None`, the node finds it out.
+        /// How many messages the worker handles at once. If this is `None`, the node infers it.
         concurrency: Option<u32>,
     },
-    /// It works on this one from now on.
+    /// The worker starts a message.
     Started {
-        /// The message.
+        /// The id of the message.
         id: String,
     },
-    /// It still works on this one.
+    /// The worker still works on a message.
     Progress {
-        /// The message.
+        /// The id of the message.
         id: String,
     },
-    /// They are handled.
+    /// The worker has handled these messages.
     Done {
-        /// The messages; at least one.
+        /// The ids of at least one message.
         ids: Vec<String>,
-        /// For whoever asked; only with one id.
+        /// The reply for the sender. It needs exactly one id.
         reply: Option<Payload>,
     },
-    /// It could not be handled.
+    /// The worker could not handle a message.
     Failed {
-        /// The message.
+        /// The id of the message.
         id: String,
-        /// Why.
+        /// The error text.
         error: String,
-        /// *False*: it never can be.
+        /// Whether another attempt may succeed. If not, the message becomes a dead letter.
         retry: bool,
     },
-    /// They were not worked on.
+    /// The worker returns messages that it has not worked on.
     Returned {
-        /// The messages; at least one.
+        /// The ids of at least one message.
         ids: Vec<String>,
     },
     /// A `done` with a change of state or with follow-ups.
     DoneWith {
-        /// The message.
+        /// The id of the message.
         id: String,
-        /// What takes effect.
+        /// The reply, the change of state and the follow-ups.
         effects: Box<Effects>,
     },
     /// A `failed` that chooses its retry delay.
     RetryAfter {
-        /// The message.
+        /// The id of the message.
         id: String,
-        /// Why.
+        /// The error text.
         error: String,
-        /// The delay.
+        /// The delay before the next attempt.
         after: Duration,
     },
 }
@@ -170,9 +170,6 @@ impl ToWorker {
     }
 
     /// Reads a line without its end.
-    ///
-    /// # Errors
-    /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         Self::of(LineFields::parse(line)?)
     }
@@ -201,9 +198,6 @@ impl FromWorker {
     }
 
     /// Reads a line without its end. A `done` whose state or follow-ups cannot be read rejects its message.
-    ///
-    /// # Errors
-    /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         Self::from_fields(LineFields::parse(line)?)
     }
@@ -212,9 +206,6 @@ impl FromWorker {
     ///
     /// A worker may use the names of the fields for state and follow-ups for its own data. So they count only if the
     /// message has a key, or if `send` has an entry with `to`. The flag in the result says that they were left out.
-    ///
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn parse_for(line: &[u8], has_key: impl Fn(&str) -> bool) -> Result<(Self, bool), String> {
         let mut fields = LineFields::parse(line)?;
         let LineFields { kind, id, ids, state, state_base64, delete_state, send, .. } = &mut fields;
@@ -305,7 +296,7 @@ fn has_entries(list: &RawField) -> bool {
     list.as_ref().is_some_and(|list| list.get() != "[]")
 }
 
-/// All fields of all lines. What is missing or null is `None`.
+/// The fields of all kinds of lines. A missing or null field is `None`.
 #[derive(Deserialize)]
 struct LineFields {
     #[serde(rename = "type")]
@@ -325,7 +316,7 @@ struct LineFields {
     // In both directions.
     state: RawField,
     state_base64: RawField,
-    // From it.
+    // From the worker.
     starts: Option<bool>,
     prefetch: Option<u32>,
     concurrency: Option<u32>,
@@ -401,7 +392,7 @@ fn cut(reply: Payload) -> Payload {
 }
 
 fn write(line: &impl Serialize, to: &mut Vec<u8>) {
-    // Its keys are texts, and memory takes everything.
+    // This cannot fail, because all keys are strings and the target is a vector.
     serde_json::to_writer(&mut *to, line).expect("a line that can be written");
     to.push(b'\n');
 }
@@ -527,7 +518,7 @@ fn write_reply<M: SerializeMap>(line: &mut M, reply: Option<&Payload>) -> Result
     }
 }
 
-/// As text, unless base64 is shorter. Older nodes accept only lines up to the length of base64.
+/// Writes bytes as text, unless base64 is shorter. Older nodes accept only lines up to the length of base64.
 pub(super) fn write_compactly<M: SerializeMap>(
     line: &mut M,
     names: [&str; 2],
@@ -539,7 +530,7 @@ pub(super) fn write_compactly<M: SerializeMap>(
     write_bytes(line, names, bytes)
 }
 
-/// As text where it is some, else as base64.
+/// Writes bytes as text if they are UTF-8, or else as base64.
 fn write_bytes<M: SerializeMap>(line: &mut M, [text, base64]: [&str; 2], bytes: &Payload) -> Result<(), M::Error> {
     match std::str::from_utf8(bytes.bytes()) {
         Ok(found) => line.serialize_entry(text, found),
@@ -547,7 +538,7 @@ fn write_bytes<M: SerializeMap>(line: &mut M, [text, base64]: [&str; 2], bytes: 
     }
 }
 
-/// Whether a text takes more room in JSON than in base64. A control character takes six bytes.
+/// Whether a text is longer in JSON than in base64. A control character takes six bytes.
 fn grows_in_json(bytes: &[u8]) -> bool {
     let escaped: usize = bytes
         .iter()

@@ -20,10 +20,8 @@ const FORMAT: u8 = 1;
 pub struct BackupEncoder(Option<Context>);
 
 impl BackupEncoder {
-    /// The next bytes of the file. [`BackupRecord::End`] completes it.
-    ///
-    /// # Errors
-    /// The record is too large.
+    /// Encodes a record as the next bytes of the file. [`BackupRecord::End`] completes the file. Fails if the record is
+    /// larger than a frame.
     pub fn encode(&mut self, record: &BackupRecord) -> io::Result<Vec<u8>> {
         let mut bytes = if self.0.is_none() { [&MAGIC[..], &[FORMAT]].concat() } else { Vec::new() };
         bytes.extend(codec::frame(record).map_err(io::Error::other)?);
@@ -43,10 +41,7 @@ pub struct BackupReader<R> {
 }
 
 impl<R: Read> BackupReader<R> {
-    /// Reads the head of a backup.
-    ///
-    /// # Errors
-    /// It is not a backup, or this build does not know its format.
+    /// Reads the head of a backup. Fails if the source is not a backup, or if this build does not know its format.
     pub fn open(mut source: R) -> io::Result<Self> {
         if !has_magic(&mut source)? {
             return Err(io::Error::other("it is not a backup: `pando cluster snapshot save` makes one"));
@@ -62,9 +57,6 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// The next record. After the last one, this verifies the checksum and returns `None`.
-    ///
-    /// # Errors
-    /// The backup is damaged or cannot be read.
     pub fn next_record(&mut self) -> io::Result<Option<BackupRecord>> {
         let unreadable = |_| damaged("a record cannot be read");
         let length = codec::frame_length(self.read([0; LENGTH_BYTES])?).map_err(unreadable)?;
@@ -101,9 +93,6 @@ pub(super) fn damaged(why: &str) -> io::Error {
 }
 
 /// Whether a file begins like a backup.
-///
-/// # Errors
-/// It cannot be read.
 pub fn has_magic(source: impl Read) -> io::Result<bool> {
     let mut start = Vec::new();
     source.take(MAGIC.len() as u64).read_to_end(&mut start)?;

@@ -12,7 +12,7 @@ use crate::types::message::Change;
 
 /// A backup that has been read to its end and is intact.
 pub struct VerifiedBackup {
-    /// What it contains.
+    /// The summary of the backup.
     pub summary: BackupSummary,
     pieces: u64,
     fingerprint: u64,
@@ -23,7 +23,7 @@ pub struct VerifiedBackup {
     tree: Option<TreeName>,
 }
 
-/// What a client has to send next.
+/// The next request that a client has to send for a restore.
 #[derive(Debug)]
 pub enum RestoreRequest {
     /// A step of the restore.
@@ -33,10 +33,7 @@ pub enum RestoreRequest {
 }
 
 impl VerifiedBackup {
-    /// Reads the whole file from its start.
-    ///
-    /// # Errors
-    /// The file is damaged, too new, or not a backup.
+    /// Reads and verifies the whole file. Fails if the file is damaged, too new, or not a backup.
     pub fn read(mut file: File) -> io::Result<Self> {
         file.rewind()?;
         let mut reader = BackupReader::open(&file)?;
@@ -57,10 +54,8 @@ impl VerifiedBackup {
         Self { tree: Some(tree), ..self }
     }
 
-    /// The next request. The restore takes effect with the last one.
-    ///
-    /// # Errors
-    /// The file has changed, or cannot be read any more.
+    /// The next request. The restore takes effect with the last one. Fails if the file has changed since it was
+    /// verified.
     pub fn next_request(&mut self) -> io::Result<Option<RestoreRequest>> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let action = match reader.next_record()? {
@@ -98,7 +93,7 @@ impl VerifiedBackup {
         u32::try_from(human::now().saturating_sub(self.summary.saved_at) / 1000).unwrap_or(u32::MAX)
     }
 
-    /// How much of the state has been handed out. It is 0 only before the first piece.
+    /// The percentage of the state that [`Self::next_request`] has returned. It is 0 only before the first piece.
     pub fn percent(&self) -> u64 {
         (self.sent * 100).div_ceil(self.pieces.max(1))
     }

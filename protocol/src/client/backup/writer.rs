@@ -17,10 +17,7 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a backup. It may replace another backup or an empty file, but nothing else.
-    ///
-    /// # Errors
-    /// The file cannot be written there. The text says what to do.
+    /// Begins a backup at `path`. It may replace another backup or an empty file, but no other file.
     pub fn create(path: &Path) -> io::Result<Self> {
         if let Ok(existing) = fs::metadata(path) {
             if !existing.is_file() {
@@ -43,17 +40,11 @@ impl BackupWriter {
     }
 
     /// Appends a record.
-    ///
-    /// # Errors
-    /// The disk refuses it.
     pub fn add(&mut self, record: &BackupRecord) -> io::Result<()> {
         self.temporary.as_file_mut().write_all(&self.encoder.encode(record)?)
     }
 
     /// Ends the backup and makes it durable.
-    ///
-    /// # Errors
-    /// The disk refuses it.
     pub fn finish(mut self) -> io::Result<()> {
         self.add(&BackupRecord::End)?;
         self.temporary.as_file().sync_all()?;

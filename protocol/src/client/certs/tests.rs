@@ -1,4 +1,4 @@
-//! Authorities and certificates: made, kept, renewed, refused.
+//! Tests of how a CA issues, renews and refuses certificates.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -45,7 +45,7 @@ fn a_damaged_ca_is_to_be_restored_and_never_to_be_made_again_by_itself() {
         assert!(error.contains(damaged) && error.contains("restore it from a copy"), "{error}");
         assert!(error.contains("new certificates for every node") && !error.contains("make it again"), "{error}");
         assert_eq!(fs::read_to_string(folder.path().join(damaged)).unwrap(), "no PEM", "left as it was");
-        // What it advises is taken.
+        // The advice in the error works.
         fs::remove_file(folder.path().join(CA_FILE)).unwrap();
         fs::remove_file(folder.path().join(CA_KEY_FILE)).unwrap();
         Authority::create_or_load(folder.path(), "grove").unwrap();
@@ -131,7 +131,7 @@ fn a_name_that_nobody_was_given_is_not_renewed() {
     let own = folder.path().join("n1");
     let authority = Authority::create_or_load(folder.path(), "grove").unwrap();
     authority.issue(&n1(), Role::Node, &own).unwrap();
-    // The holder of a folder puts a certificate there that he made himself, with the role that he would like.
+    // The owner of the folder puts in a certificate from another CA, with a role that this CA never granted.
     let forged = elsewhere.path().join("n1");
     let foreign = Authority::create_or_load(elsewhere.path(), "grove").unwrap();
     foreign.issue(&n1(), Role::Admin, &forged).unwrap();

@@ -16,9 +16,6 @@ use crate::types::codec::{self, ANSWER_LIMIT, CodecError, FRAME_LIMIT};
 
 impl FrameWriter {
     /// Writes an encoded answer without copying it. This waits while the other side takes nothing, so put it under a deadline.
-    ///
-    /// # Errors
-    /// [`FrameError::Lost`].
     pub async fn send_answer(&mut self, mut body: Bytes) -> Result<(), FrameError> {
         if self.is_for_version_1 && body.first() == Some(&codec::EXTENDED_VERSION) {
             body = codec::to_version_1(&body)?.into();
@@ -40,19 +37,14 @@ impl FrameWriter {
 }
 
 impl FrameReader {
-    /// Reads an answer that comes in one frame or in parts. This is not cancel-safe.
-    ///
-    /// # Errors
-    /// As [`Self::expect`]. Parts of more than [`ANSWER_LIMIT`] bytes in total are refused.
+    /// Reads an answer that comes in one frame or in parts, with at most [`ANSWER_LIMIT`] bytes in total. This is not
+    /// cancel-safe.
     pub async fn expect_answer<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
         let first = self.next_body().await?.ok_or(FrameError::Ended)?;
         self.complete_answer(first).await
     }
 
     /// Like [`Self::expect_answer`], if the first body has been read already.
-    ///
-    /// # Errors
-    /// As [`Self::expect_answer`].
     pub async fn complete_answer<T: DeserializeOwned>(&mut self, mut body: Bytes) -> Result<T, FrameError> {
         let mut whole = Vec::new();
         loop {

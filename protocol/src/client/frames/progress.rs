@@ -21,7 +21,7 @@ const PROGRESS_FRAMES: u64 = 1;
 #[derive(Debug)]
 pub struct Traffic {
     connection: Option<Connection>,
-    /// The bytes and the frames of streams at the last look.
+    /// The counts of bytes and of stream frames at the last check.
     seen: (u64, u64),
 }
 
@@ -39,9 +39,6 @@ impl Traffic {
     }
 
     /// Runs `work`, and gives it up after a period of `limit` in which the connection has made no progress.
-    ///
-    /// # Errors
-    /// [`FrameError::Silent`].
     pub async fn unless_stalled<T>(mut self, limit: Duration, work: impl Future<Output = T>) -> Result<T, FrameError> {
         let mut work = std::pin::pin!(work);
         loop {
@@ -95,9 +92,6 @@ impl Silence {
 }
 
 /// Asks one question and reads its answer. Both may take any time, as long as they never stand still for `silence`.
-///
-/// # Errors
-/// [`FrameError`].
 pub async fn call<A: DeserializeOwned>(
     connection: &Connection,
     channel: Channel,

@@ -20,8 +20,8 @@ const FIRST_PACKETS: u64 = 10;
 /// If packets are late for so long although hardly any are sent, the path itself has become longer.
 const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
 
-/// How many packets of a connection have arrived. The statistics of quinn count frames instead, and a peer that hears
-/// nothing any more keeps repeating its last acknowledgement.
+/// How many packets of a connection the peer has acknowledged. The statistics of quinn count ACK frames instead, and a
+/// peer that receives nothing any more keeps repeating its last acknowledgement.
 pub fn acknowledged_packets(connection: &Connection) -> u64 {
     connection.congestion_state().into_any().downcast::<CappedCubic>().map_or(0, |controller| controller.packets)
 }

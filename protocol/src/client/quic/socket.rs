@@ -1,8 +1,8 @@
-//! The UDP socket under an endpoint: as quinn's own, but that it wakes nobody for nothing.
+//! The UDP socket of an endpoint. It works like quinn's own, but avoids needless wakeups.
 //!
-//! A socket that is watched for room to write is reported with each packet that has left it, so that each one sent would wake a
-//! thread. There nearly always is room: it is watched for only after the kernel had none. And a read that took fewer packets than it
-//! could is not followed by one that finds nothing.
+//! If a socket is polled for writability, every sent packet wakes a thread. The send buffer is rarely full, so this
+//! socket polls for that only after a send would have blocked. It also skips the empty read that would follow a read
+//! with fewer packets than its batch size.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -19,7 +19,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Sleep, sleep};
 
-/// Quinn's runtime of tokio with this socket.
+/// Quinn's tokio runtime, with this module's socket.
 #[derive(Debug)]
 pub struct Runtime;
 
@@ -46,9 +46,9 @@ impl quinn::Runtime for Runtime {
 #[derive(Debug)]
 struct Socket {
     state: UdpSocketState,
-    /// Watched for packets to read alone.
+    /// The socket, registered only for readability.
     io: AsyncFd<UdpSocket>,
-    /// Whether the kernel had no room for the packet that was sent last.
+    /// Whether the last send failed because the kernel's buffer was full.
     is_full: AtomicBool,
 }
 
@@ -75,14 +75,14 @@ impl AsyncUdpSocket for Socket {
             let mut watched = ready!(self.io.poll_read_ready(context))?;
             match self.state.recv(self.io.get_ref().into(), buffers, meta) {
                 Ok(packets) => {
-                    // The kernel stops before that only where it has no more.
+                    // The kernel returns fewer packets only if it has no more.
                     if packets < buffers.len().min(BATCH_SIZE) {
                         watched.clear_ready();
                     }
                     return Poll::Ready(Ok(packets));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => watched.clear_ready(),
-                // What went wrong with one packet is no reason to end the endpoint: its peer sends it again.
+                // An error with one packet must not end the endpoint. The peer sends that packet again.
                 Err(_) => {}
             }
         }
@@ -105,13 +105,13 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// Waits for room to write, for one connection.
+/// Waits until the socket is writable, for one connection.
 #[derive(Debug)]
 struct Room {
     socket: Arc<Socket>,
-    /// The same socket, watched for room; only while there is none.
+    /// A duplicate of the socket that is registered for writability. It exists only while the buffer is full.
     watched: Option<AsyncFd<UdpSocket>>,
-    /// Until it is tried again, where it cannot be watched.
+    /// The timer for the next try, if the duplicate could not be made.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -121,12 +121,12 @@ impl UdpPoller for Room {
             if self.watched.is_none() && self.pause.is_none() {
                 match self.socket.io.get_ref().try_clone().and_then(|socket| watch(socket, Interest::WRITABLE)) {
                     Ok(watched) => self.watched = Some(watched),
-                    // No descriptor is left, say. An error would end the connection.
+                    // The process may be out of file descriptors. Returning the error would end the connection.
                     Err(_) => self.pause = Some(Box::pin(sleep(PAUSE))),
                 }
             }
             if let Some(watched) = &self.watched {
-                // Whatever it says, the next packet tells.
+                // The result does not matter, because the next send shows whether the socket is writable.
                 _ = ready!(watched.poll_write_ready(context));
             }
             if let Some(pause) = &mut self.pause {
@@ -139,10 +139,10 @@ impl UdpPoller for Room {
     }
 }
 
-/// Between two tries to send on a socket that cannot be watched.
+/// The pause between two tries to send if the socket cannot be polled for writability.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Tokio's own sockets are always watched for both.
+/// Registers a socket for one interest. Tokio's own sockets are always registered for both.
 #[allow(unsafe_code)]
 fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     // SAFETY: a socket of the standard library owns its descriptor, and names the same one until it is dropped.
@@ -208,7 +208,7 @@ mod tests {
         timeout(LIMIT, poll_fn(|context| Pin::new(&mut room).poll_writable(context))).await.expect("room").unwrap();
         assert!(!socket.is_full.load(Ordering::SeqCst) && room.watched.is_none());
 
-        // As where no descriptor is left to watch it.
+        // This simulates a process that has no file descriptor left for the duplicate.
         socket.is_full.store(true, Ordering::SeqCst);
         room.pause = Some(Box::pin(sleep(PAUSE)));
         timeout(LIMIT, poll_fn(|context| Pin::new(&mut room).poll_writable(context))).await.expect("a try").unwrap();

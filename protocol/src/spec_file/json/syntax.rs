@@ -1,4 +1,4 @@
-//! What is said of JSON that is none: what was expected, what was found.
+//! The messages for JSON syntax errors, which say what was expected and what was found.
 
 use jsonc_parser::ParseStringErrorKind;
 use jsonc_parser::errors::{ParseError, ParseErrorKind};
@@ -10,7 +10,7 @@ const VALUE: &str = "a value (a text in double quotes, a number, true, false, nu
 const KEY: &str = "a key in double quotes";
 const ESCAPE: &str = "one of \\\" \\\\ \\/ \\b \\f \\n \\r \\t, or \\u with four hexadecimal digits";
 
-/// The parser's error in words of ours, at its place.
+/// Rewords an error of the parser, and keeps its position.
 pub(super) fn finding(text: &str, error: &ParseError) -> RawMistake {
     let range = error.range();
     if !text.trim_start().starts_with('{') && text.lines().any(|line| line.trim() == "[[children]]") {
@@ -74,7 +74,7 @@ fn in_text(text: &str, at: usize, kind: &ParseStringErrorKind) -> String {
     }
 }
 
-/// Of something where it does not belong: what would, by what stands before it.
+/// The message for an unexpected token. The previous character determines what was expected.
 fn misplaced(text: &str, at: usize) -> String {
     let before = text.get(..at).and_then(|before| before.trim_end().chars().next_back());
     let expected = match before {

@@ -1,4 +1,4 @@
-//! What is said of TOML that is none: what was expected, what was found.
+//! The messages for TOML syntax errors, which say what was expected and what was found.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use super::super::document::{MAX_NESTING, TextSpan, found, shortened};
 use super::super::mistake::RawMistake;
 use crate::types::spelling::is_one_slip_from;
 
-/// Most syntax errors that are listed: where a bracket is missing, each line that follows is one.
+/// The most syntax errors that are listed. After a missing bracket, every further line is an error.
 const MOST: usize = 10;
 
 const VALUE: &str = "a value (a text in quotes, a number, true, false, [ or {)";
 const KEY: &str = "a key of letters, digits, _ and -";
 const ASSIGNMENT: &str = "`=` and a value after the key";
 
-/// The first error of each line: the rest of a line is mostly what the parser makes of the first.
+/// The first error of each line. Further errors in the same line usually follow from the first.
 pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<RawMistake> {
     if text.trim_start().starts_with('{') {
         return vec![RawMistake::new(
@@ -144,7 +144,7 @@ fn is_about_number(kind: &str) -> bool {
         .any(|part| kind.contains(part))
 }
 
-/// The parser takes a value that is missing in an inline table for a text without end.
+/// The parser reports a missing value in an inline table as an unterminated string, so this tells the two apart.
 fn unclosed_or_missing(text: &str, span: &TextSpan, found: &str) -> String {
     let before = text.get(..span.start).unwrap_or_default();
     let line = before.rsplit('\n').next().unwrap_or_default();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Work};
 
-/// Gives the processes among and below these children what they do not set themselves.
+/// Applies a supervisor's defaults to all processes below it that do not set these keys themselves.
 pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec) {
     let ProcessSpec { env, env_files, variable_files, cwd, run_as, .. } = defaults;
     if env.is_empty() && env_files.is_empty() && variable_files.is_empty() && cwd.is_none() && run_as.is_none() {

@@ -106,7 +106,7 @@ impl SpecReader<'_> {
         (self.findings.len() == earlier).then_some(entry)
     }
 
-    /// Notes why an entry could not be resolved, with a similar name if its file is missing.
+    /// Records why an entry could not be resolved, with a similar name if its file is missing.
     pub(super) fn unless_refused<T>(
         &mut self,
         element: &Element,
@@ -153,7 +153,7 @@ impl SpecReader<'_> {
         mistake.map_or(Ok(shipment), Err)
     }
 
-    /// A stream that is sent or downloaded as it is, or that the cluster has already.
+    /// Resolves an archive to a package. The archive is a local file, a URL, or pieces that the cluster already has.
     pub(super) fn resolve_archive(
         &mut self,
         entry: &FileKeys,

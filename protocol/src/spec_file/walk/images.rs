@@ -48,7 +48,7 @@ impl SpecReader<'_> {
         Some(Mount { from: from.into(), to: to.into(), read_only: access == "ro" })
     }
 
-    /// Gives the image its mounts, and lets it say what to run if the child has no command.
+    /// Gives the image its mounts. If the child has no command, it gets that of the image.
     pub fn complete_image(&mut self, fields: TableEntries<'_>, MemberKeys { process, mounts, .. }: &mut MemberKeys) {
         if let Some(entry) = fields.entry("mounts").filter(|_| fields.get("image").is_none()) {
             self.refuse(&entry.key_span, "only a container has mounts: add image, or remove this key");

@@ -21,7 +21,7 @@ impl SpecReader<'_> {
     pub fn complete_job(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys, is_readable: bool) {
         let (cron, keys) = (fields.get("cron"), std::mem::take(&mut member.job));
         let is_job = cron.is_some() || keys.job == Some(true);
-        // The missing key may be there with a mistake, and then that is the only thing to say.
+        // If a key had a mistake, it may be the missing `cron` or `job`. Then only that mistake is reported.
         let given = |names: &'static [&'static str]| {
             names.iter().filter(move |_| is_readable).filter_map(move |name| fields.entry(name))
         };

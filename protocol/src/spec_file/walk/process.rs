@@ -30,7 +30,7 @@ impl SpecReader<'_> {
     pub fn command(&mut self, element: &Element) -> Option<Command> {
         let expected = "an array of texts such as [\"shop-web\", \"--port\", \"8080\"] (no shell is involved)";
         let mut words = self.texts(element, expected)?.into_iter().map(String::from);
-        // An empty program is refused with the whole.
+        // The validation of the whole spec refuses an empty program.
         Some(Command { program: words.next().unwrap_or_default(), args: words.collect() })
     }
 
@@ -90,7 +90,8 @@ impl SpecReader<'_> {
         let text = self.text(element, expected)?;
         let signal = Signal::named(text);
         if signal.is_none() {
-            // All names begin alike, and a similar name is a different signal, so only a slip gets a suggestion.
+            // All signal names are similar, and a similar name is another signal. So only a single typo gets a
+            // suggestion.
             self.unknown_word(element, text, Signal::names().filter(|name| is_one_slip_from(text, name)), expected);
         }
         signal

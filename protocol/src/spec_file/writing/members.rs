@@ -39,7 +39,7 @@ fn table(keys: Keys) -> Value {
     keys.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// A table or list, unless it is empty.
+/// Turns an empty table or list into null, so that its key is left out.
 fn some(value: Value) -> Value {
     let is_empty = value.as_object().is_some_and(Map::is_empty) || value.as_array().is_some_and(Vec::is_empty);
     if is_empty { Value::Null } else { value }

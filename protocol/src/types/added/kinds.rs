@@ -1,4 +1,4 @@
-//! The feature that brought each kind of call, change and observation.
+//! The feature that introduced each kind of call, change and observation.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::types::rejection::Rejection;
 use crate::types::session::Observation;
 use crate::types::token::{TokenChange, TokenRole};
 
-/// The feature that brought this kind of change. It is `None` if every version has it.
+/// The feature that introduced this kind of change. It is `None` if every version knows the change.
 pub fn of_change(change: &Change) -> Option<Feature> {
     let (since, name) = match change {
         Change::Send { messages, .. } | Change::SendLater { messages, .. }
@@ -61,7 +61,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
     Some(Feature { since, name })
 }
 
-/// The feature that brought this kind of observation. It is `None` if every version has it.
+/// The feature that introduced this kind of observation. It is `None` if every version knows the observation.
 pub fn of_observation(observation: &Observation) -> Option<Feature> {
     let (since, name) = match observation {
         Observation::Started { .. }
@@ -85,7 +85,7 @@ fn needs_keys(result: &Settlement) -> bool {
     matches!(result.word, Word::DoneWith(_) | Word::RetryAfter { .. })
 }
 
-/// The feature that brought this kind of query. It is `None` if nodes of every version can be asked.
+/// The feature that introduced this kind of query. It is `None` if nodes of every version can answer the query.
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),

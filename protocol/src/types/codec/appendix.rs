@@ -31,7 +31,7 @@ struct FieldColumn<Cells> {
 }
 
 impl NewAppendix {
-    /// Notes the next occurrence of a field. `body` is `None` for the default value.
+    /// Records the next occurrence of a field. `body` is `None` for the default value.
     pub(super) fn push(&mut self, field: Field, body: Option<&[u8]>) -> Result<(), EncodeError> {
         let at = self.0.binary_search_by_key(&field.number, |column| column.field.number).unwrap_or_else(|at| {
             self.0.insert(at, FieldColumn { field, occurred: 0, cells: Vec::new() });

@@ -1,4 +1,4 @@
-//! How a row of the table tells the codec that a field was added.
+//! How a row of the table marks a field as added, so that the codec stores it in the appendix.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,12 +6,12 @@ use std::marker::PhantomData;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Something that older builds do not know. Features are ordered by their version.
+/// A capability that older builds do not know. Features are ordered by their version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Feature {
-    /// The version of the rules that brought it.
+    /// The version of the rules that introduced the feature.
     pub since: u32,
-    /// What a refusal calls it.
+    /// The name of the feature in error messages.
     pub name: &'static str,
 }
 
@@ -27,11 +27,11 @@ pub enum FieldKind {
 /// One added field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field {
-    /// The number that stands for the field in bytes.
+    /// The number that identifies the field in the encoding.
     pub number: u32,
     /// Whether the field may be left out.
     pub kind: FieldKind,
-    /// The version and the name.
+    /// The version that introduced the field, and its name.
     pub feature: Feature,
 }
 

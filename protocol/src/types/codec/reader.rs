@@ -1,8 +1,8 @@
-//! Reads bincode with an account of the memory that the value takes, kept while it is read.
+//! Decodes bincode, and counts the memory that the value takes while it is read.
 //!
-//! One byte can claim a hundred: an element of a vector may be encoded in a byte and take the size of the largest variant
-//! of its enum. The library bounds the bytes it reads, not what becomes of them, so the reading of containers, texts and
-//! boxes is done here, where the size of what is about to be made is known.
+//! An element of a vector may be encoded in one byte, and still take the size of the largest variant of its enum.
+//! Bincode limits only the bytes that it reads. This module therefore reads containers, texts and boxes itself, and
+//! checks their size before it allocates them.
 
 use bincode::config::Config;
 use bincode::de::read::{BorrowReader, Reader};
@@ -17,16 +17,16 @@ use serde::de::{
 use super::appendix::Appendix;
 use super::table::MARK;
 
-/// How many times its own size an element is charged: a vector that grows holds its former half as well, and a tree keeps
-/// its leaves half full.
+/// Each element counts this many times its size. A growing vector also holds its old buffer, and the leaves of a B-tree
+/// may be half empty.
 const GROWTH: usize = 3;
-/// How many elements are charged with the first one: the leaf of a tree has room for so many, and vectors begin with some.
+/// The first element counts as this many, because a B-tree leaf or a new vector allocates several slots at once.
 const FIRST: usize = 16;
-/// What a text costs beside its bytes: it becomes a name or path, which is copied once into a counted allocation.
+/// The overhead of a text. It may become a name or a path, which is copied into a reference-counted allocation.
 const TEXT: usize = 32;
 
-/// Reads a value from the front of `bytes`, which may take at most `memory` bytes on the heap. Returns it with the number of
-/// bytes it was read from.
+/// Reads a value from the front of `bytes`, and returns it with the number of bytes that were used. The value may take
+/// at most `memory` bytes on the heap.
 pub(super) fn read<T: DeserializeOwned>(
     bytes: &[u8],
     appendix: Appendix<'_>,
@@ -46,9 +46,9 @@ struct Unread<'de>(&'de [u8]);
 struct Source<'de, C: Config> {
     decoder: DecoderImpl<Unread<'de>, C, ()>,
     appendix: Appendix<'de>,
-    /// Bytes that may still be taken on the heap.
+    /// The bytes that the value may still allocate on the heap.
     memory: usize,
-    /// The size of the place that is kept for the value to come; a larger value must live on the heap.
+    /// The inline size that the parent has for the next value. A larger value must be boxed.
     slot: usize,
 }
 
@@ -68,7 +68,7 @@ impl<'de, C: Config> Source<'de, C> {
         }
     }
 
-    /// Charges a value that does not fit into the place kept for it: it is boxed.
+    /// Counts the memory of a value that is larger than its inline slot, and is therefore boxed.
     fn charge_boxed<V>(&mut self) -> Result<(), DecodeError> {
         if size_of::<V>() > self.slot { self.charge(size_of::<V>()) } else { Ok(()) }
     }
@@ -77,7 +77,8 @@ impl<'de, C: Config> Source<'de, C> {
         self.charge(size_of::<V>().saturating_mul(if is_first { FIRST } else { GROWTH }))
     }
 
-    /// The number of elements that follow. Each takes a byte at least, so a claim of more is refused before room is made.
+    /// Reads the length of a container. Each element takes at least one byte, so a length above the remaining bytes is
+    /// refused before anything is allocated.
     fn length(&mut self) -> Result<usize, DecodeError> {
         let length = usize::decode(&mut self.decoder)?;
         let remaining = self.remaining();
@@ -226,7 +227,7 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
         visitor.visit_enum(self)
     }
 
-    // The format is positional: bytes do not say what they are, and nothing can be skipped.
+    // The format is positional. The bytes do not describe their type, so nothing can be skipped.
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, DecodeError> {
         Err(DecodeError::custom("a type that asks the bytes what they are cannot be read"))
@@ -245,7 +246,7 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
     }
 }
 
-/// The fields of a struct or tuple: their memory is that of the whole.
+/// The fields of a struct or tuple. They are stored inline, so they need no memory of their own.
 struct Fields<'a, 'de, C: Config> {
     source: &'a mut Source<'de, C>,
     left: usize,
@@ -265,7 +266,7 @@ impl<'de, C: Config> SeqAccess<'de> for Fields<'_, 'de, C> {
     }
 }
 
-/// The elements of a container, each of which takes room on the heap.
+/// The elements of a container, each of which takes memory on the heap.
 struct Elements<'a, 'de, C: Config> {
     source: &'a mut Source<'de, C>,
     left: usize,

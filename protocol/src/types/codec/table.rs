@@ -1,4 +1,5 @@
-//! The table of features: every field, spec key and command that was added, and the version of the rules that brought it.
+//! The table of features: every field, spec key and command that was added, and the version of the rules that
+//! introduced it.
 //!
 //! To add a field to a struct that is sent or stored, give it a row here and name that row at the field:
 //!
@@ -7,9 +8,9 @@
 //!   pub nice: i8,
 //! ```
 //!
-//! Data without the field gives it the default value of its type. The codec, the gate before the log and the placement of
-//! children all read this table, so nothing else has to check versions. A row serves one field. Its number and the type of
-//! its field never change after a release.
+//! Data without the field gives it the default value of its type. The codec, the version check before the log and the
+//! placement of children all read this table, so nothing else has to check versions. A row serves one field. Its number
+//! and the type of its field never change after a release.
 
 pub(crate) use super::field::MARK;
 use super::field::fields;
@@ -192,7 +193,7 @@ pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a sessio
 /// The requests and commands about scheduled messages.
 pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
 
-/// Remembering the times that pass while a schedule cannot be planned.
+/// The feature that records the times that pass while a schedule cannot be planned.
 pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
 
 /// The command that gives a cluster its id.
@@ -205,7 +206,7 @@ pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
 /// The request with which a node restarts with its installed program.
 pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
 
-/// The part of [`NODE_KNOWS`] that says what the node can enforce.
+/// The part of [`NODE_KNOWS`] that records which limits the node can enforce.
 pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
 
 /// The routes that the leader sends to the nodes, and the questions about ports.
@@ -213,10 +214,10 @@ pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of ch
 
 /// The command with which a new leader restarts the waits of `stop_after`.
 pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
-/// The end of a session that says for how long its lease was not renewed.
+/// The command that ends a session and records how long its lease was not renewed.
 pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
 
-/// The routes that also say which clients a service takes.
+/// The routes that also list the allowed clients of each service.
 pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a service" };
 
 /// The call behind `pando reload`.

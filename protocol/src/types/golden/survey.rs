@@ -1,7 +1,8 @@
-//! Reads bodies a second time, without the codec, and notes what they hold: which variants, which options, which containers.
+//! Decodes bodies a second time without the codec, and records which variants, options and containers the samples
+//! cover.
 //!
-//! It knows the format from its description alone (bincode 2, standard configuration), so that golden bytes are also proof
-//! that what is written is what is described. For tests: it reads bytes that were made by us.
+//! This decoder follows only the description of the format (bincode 2, standard configuration). The golden bytes thus
+//! also prove that the codec writes that format. It is only for tests, and trusts its input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -12,12 +13,13 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-/// What was met in all bodies so far.
+/// The variants, options and containers that occurred in all bodies so far.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The enums by name and variants, because two may have the same name, with the indices met.
+    /// The indices of the variants that occurred in each enum. The key includes the variant names, because two enums
+    /// may have the same name.
     enums: BTreeMap<(&'static str, &'static [&'static str]), BTreeSet<u32>>,
-    /// Options and containers by where they stand, and whether one of them held something.
+    /// For the position of each option and container, whether any sample had content there.
     filled: BTreeMap<String, bool>,
 }
 
@@ -29,12 +31,12 @@ impl Survey {
         if reader.rest.is_empty() { Ok(value) } else { Err(format!("{} bytes are left over", reader.rest.len())) }
     }
 
-    /// Asks no more for all variants of these enums.
+    /// Stops requiring a sample for each variant of these enums.
     pub(super) fn forget(&mut self, enums: &[&str]) {
         self.enums.retain(|(name, _), _| !enums.contains(name));
     }
 
-    /// What no body held although its type can: each as a sentence.
+    /// One sentence for each variant, option or container that no sample covers.
     pub(super) fn gaps(&self) -> Vec<String> {
         let variants = self.enums.iter().flat_map(|((name, variants), met)| {
             let missing = variants.iter().zip(0..).filter(|(_, index)| !met.contains(index));
@@ -48,7 +50,7 @@ impl Survey {
 struct Surveyor<'a, 'de> {
     survey: &'a mut Survey,
     rest: &'de [u8],
-    /// Where the value to come stands: `Struct.field` or `Enum::Variant`.
+    /// The position of the next value, as `Struct.field` or `Enum::Variant`.
     place: String,
 }
 
@@ -71,7 +73,8 @@ impl<'de> Surveyor<'_, 'de> {
         Ok(bytes)
     }
 
-    /// A number below 251 is its own byte; else a byte says how many follow, little endian.
+    /// Reads a varint. A number below 251 takes one byte. Otherwise the first byte gives the size of the little-endian
+    /// number that follows.
     fn number(&mut self) -> Result<u128, Error> {
         let [first] = self.fixed()?;
         Ok(match first {
@@ -89,7 +92,7 @@ impl<'de> Surveyor<'_, 'de> {
         T::try_from(number).map_err(|_| refused(format_args!("{number} is too large for its type")))
     }
 
-    /// Signed numbers are folded so that small ones stay small: 0, -1, 1, -2, …
+    /// Reads a signed number in zigzag encoding, which orders the values as 0, -1, 1, -2 and so on.
     fn signed<T: TryFrom<i128>>(&mut self) -> Result<T, Error> {
         let folded = self.number()?;
         let number = (folded >> 1).cast_signed() ^ -((folded & 1).cast_signed());
@@ -239,7 +242,7 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
         visitor.visit_enum(Variant { reader: self, name, variants })
     }
 
-    // No type that is sent or kept has one of these; one that begins to is met here.
+    // No type that is sent or stored uses these. A type that starts to use one gets the error below.
     serde::forward_to_deserialize_any! { f32 f64 char identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {

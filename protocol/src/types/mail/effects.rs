@@ -9,9 +9,10 @@ use crate::types::ids::Path;
 
 /// The most bytes in the state of a key.
 pub const MAX_STATE: usize = 64 << 10;
-/// The most that the reply, the state and the follow-ups of one `done` may weigh together.
+/// The most bytes in the reply, the state and the follow-ups of one `done` together. See [`Effects::weight`].
 pub const MAX_EFFECTS: usize = 2 << 20;
-/// What a header of a follow-up weighs beside its name and value. Without it, many tiny headers could overflow a frame.
+/// The bytes that a header of a follow-up counts beside its name and value. Without this, many tiny headers could
+/// overflow a frame.
 const HEADER_OVERHEAD: usize = 18;
 
 /// Everything that takes effect together if a handler succeeds.
@@ -27,7 +28,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// What counts against [`MAX_EFFECTS`].
+    /// The size that counts against [`MAX_EFFECTS`].
     pub fn weight(&self) -> usize {
         let state = if let StateChange::Replace(state) = &self.state { state.len() } else { 0 };
         let follow_ups = self.follow_ups.iter().map(|FollowUp { to, message, .. }| {
@@ -36,10 +37,7 @@ impl Effects {
         self.reply.as_ref().map_or(0, Payload::len) + state + follow_ups.sum::<usize>()
     }
 
-    /// Checks the size of the state and of the whole.
-    ///
-    /// # Errors
-    /// A sentence that names the limit.
+    /// Checks the size of the new state and the total size. The error names the limit that is exceeded.
     pub fn check_size(&self) -> Result<(), String> {
         if let StateChange::Replace(state) = &self.state
             && state.len() > MAX_STATE
@@ -75,7 +73,7 @@ pub struct FollowUp {
     pub to: Path,
     /// The message.
     pub message: NewMessage,
-    /// How long it stays scheduled. Zero enqueues it at once.
+    /// How long the message stays scheduled. Zero enqueues it at once.
     pub delay: Duration,
 }
 

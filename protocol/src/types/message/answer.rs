@@ -23,38 +23,38 @@ use crate::types::trouble::Trouble;
 use crate::types::view::settled::Settled;
 use crate::types::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 
-/// The answer to a [`Call`](super::Call) with one answer.
+/// The answer to a [`Call`](super::Call) that is not a stream.
 pub type Answer = Result<Reply, Rejection>;
 
-/// What a client gets.
+/// The answer to a call that has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The change is in the log of a majority.
     Changed(Changed),
-    /// What was read.
+    /// The answer to a query.
     Found {
-        /// It.
+        /// The result of the query.
         found: Found,
-        /// How fresh it is.
+        /// How fresh the result is.
         view: ViewAge,
     },
     /// The signal was sent.
     Killed {
-        /// The run it was sent to.
+        /// The run that got the signal.
         incarnation: Incarnation,
-        /// Where that runs.
+        /// The node of that run.
         node: NodeName,
-        /// The process.
+        /// The id of the process that got the signal.
         pid: u32,
     },
-    /// This node leads now.
+    /// Leadership has moved.
     Transferred {
         /// The new leader.
         leader: NodeName,
     },
-    /// The membership is as it was asked for.
+    /// The membership is now as requested.
     MembersChanged(MembersChanged),
-    /// What became of each of several changes, in their order.
+    /// The result of each of several changes, in their order.
     Written(Vec<Result<Changed, Rejection>>),
     /// The answer to [`Call::Files`](super::Call::Files).
     Files(FileReply),
@@ -72,22 +72,22 @@ pub enum Reply {
 pub struct ViewAge {
     /// The node whose state answered.
     pub answered_by: NodeName,
-    /// The leader, as that node knows it; `None` where it knows none.
+    /// The leader, if the answering node knows one.
     pub leader: Option<NodeName>,
-    /// Whether leadership was confirmed after the question came.
+    /// Whether a leader confirmed the state after the query arrived.
     pub confirmed: bool,
     /// Milliseconds since that node last heard from a leader that a majority follows.
     pub age_ms: u64,
 }
 
-/// What was read.
+/// The result of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Found {
     /// Rows in tree order.
     Tree(Vec<TreeRow>),
-    /// Why, and what next.
+    /// Why a member is in its state, and what happens next.
     Explanation(Box<Explanation>),
-    /// Endings, the oldest first.
+    /// How the runs of a member ended, the oldest first.
     History(Vec<HistoryRow>),
     /// Nodes in order of name.
     Nodes(Vec<NodeRow>),
@@ -95,7 +95,7 @@ pub enum Found {
     Cluster(ClusterRow),
     /// What applying the spec would do.
     Differences(Vec<Difference>),
-    /// Whether a member is settled.
+    /// Whether the children at and below a path are ready.
     Settled(Settled),
     /// Voters and learners, in order of name.
     Members(Vec<MemberRow>),
@@ -103,10 +103,10 @@ pub enum Found {
     Mailboxes(Vec<MailboxRow>),
     /// Dead letters in order of number.
     DeadLetters {
-        /// They.
+        /// One page of the letters.
         letters: Vec<DeadLetterRow>,
-        /// How many there are that the question is about, whatever its limit. With a filter this is exact on the first page,
-        /// and an upper bound on later ones.
+        /// The number of letters that match the query, regardless of its limit. With a filter this is exact on the
+        /// first page, and an upper bound on later ones.
         total: u64,
     },
     /// What became of a message.
@@ -115,7 +115,7 @@ pub enum Found {
     Messages(Vec<MessageRow>),
     /// Tokens in order of name.
     Tokens(Vec<TokenRow>),
-    /// The kept specs of a tree, the oldest first.
+    /// The stored specs of a tree, the oldest first.
     Specs(Vec<SpecRow>),
     /// Processes with their ports, in tree order.
     Instances(Vec<InstanceRow>),
@@ -127,16 +127,16 @@ pub enum Found {
     Jobs(Vec<JobRow>),
     /// Keys in order.
     Keys {
-        /// One page of them.
+        /// One page of the keys.
         keys: Vec<KeyRow>,
-        /// The numbers of the whole mailbox.
+        /// The counts for the whole mailbox.
         summary: KeySummary,
     },
-    /// A kept spec.
+    /// One stored spec of a tree.
     Spec(Box<TreeSpec>),
-    /// How far the work on a tree is.
+    /// The progress of the updates and moves in a tree.
     Deployment(Box<Deployment>),
-    /// Moves, those of the workers of pools first.
+    /// The proposed moves. Those of pool workers come first.
     Moves(Vec<Move>),
     /// Revoked certificates in order of name.
     Revocations(Vec<Revocation>),
@@ -145,37 +145,37 @@ pub enum Found {
 /// What became of a message whose sender waits for a reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Asked {
-    /// It waits for a worker, or one works on it.
+    /// The message waits for a worker, or a worker is handling it.
     Open {
-        /// Attempts at it that have ended.
+        /// The number of attempts that have ended.
         attempts: u32,
-        /// How the last of them ended, in a sentence.
+        /// How the last attempt ended, as a sentence.
         last: Option<String>,
     },
-    /// It is done.
+    /// The message is done.
     Done {
-        /// The worker's reply, where it gave one.
+        /// The worker's reply, if it gave one.
         reply: Option<Payload>,
     },
-    /// It will get no reply: it is a dead letter, or was purged.
+    /// The message will get no reply, because it is a dead letter or was purged.
     Dead {
-        /// Why, in a sentence.
+        /// The reason as a sentence.
         why: String,
     },
-    /// It is not known, or not any more: replies are kept for a minute.
+    /// The mailbox does not know the message, or no longer does. Replies are stored for a minute.
     Unknown,
 }
 
 /// One item of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Item {
-    /// Something that happened.
+    /// An event of the cluster.
     Event(EventRow),
     /// A line that a child wrote.
     Log(LogLine),
-    /// The stream cannot go on; why.
+    /// The stream cannot continue, for this reason.
     Failed(Rejection),
-    /// A remark that is neither: a node whose logs cannot be reached, events that are no longer kept.
+    /// A remark about the stream, for example that a node's logs cannot be reached or that events are no longer stored.
     Note(String),
     /// Says where the lines of a node begin. Only a client that sent [`crate::logs::LogReadOptions`] gets it.
     LogStart {
@@ -191,17 +191,17 @@ pub enum Item {
 /// A line that a child wrote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
-    /// Where it ran.
+    /// The node on which the child ran.
     pub node: NodeName,
-    /// The run that wrote it.
+    /// The run that wrote the line.
     pub incarnation: Incarnation,
-    /// Since the Unix epoch, by that node's wall clock.
+    /// The time of the line since the Unix epoch, by that node's wall clock.
     pub at: Duration,
-    /// Whether it came from standard error.
+    /// Whether the line came from standard error.
     pub is_stderr: bool,
-    /// The line, without its end; what is no UTF-8 is replaced.
+    /// The line without its line end. Invalid UTF-8 is replaced.
     pub line: String,
-    /// The child that wrote it, if that is not the path that was asked for.
+    /// The child that wrote the line, if that is not the requested path.
     #[serde(default, with = "added::LogLinePath")]
     pub path: Option<Path>,
     /// Whether the rest of the line follows later, because it is long or has not ended yet.

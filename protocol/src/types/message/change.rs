@@ -16,45 +16,47 @@ use crate::types::schedule::SendTime;
 use crate::types::spec::TreeSpec;
 use crate::types::token::TokenChange;
 
-/// A change, with what makes a retry apply once.
+/// A change, with the client id and sequence number that make a retry apply once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// Who asks.
+    /// The client that sends the change.
     pub client: ClientId,
-    /// From 1, by one, for each client.
+    /// The number of the write. Each client counts from 1 without gaps.
     pub sequence: u64,
-    /// The lowest sequence for which the client still waits for a reply: replies below it are forgotten.
+    /// The lowest sequence number for which the client still waits for a reply. The cluster forgets the replies below
+    /// it.
     pub lowest_unanswered: u64,
-    /// What to change.
+    /// The change to apply.
     pub change: Change,
     /// The author, for events. The node that the client asks fills it in.
     #[serde(default, with = "added::WriteAuthor")]
     pub by: Option<Arc<str>>,
 }
 
-/// What can be changed.
+/// A change of the replicated state that a client can request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Makes the tree what the spec says: starts, stops, adds and removes what differs. Idempotent.
+    /// Makes a tree match this spec, by adding, removing and restarting the members that differ. This is idempotent.
     Apply(TreeSpec),
     /// Stops everything in the tree, then forgets it.
     Delete(TreeName),
     /// Lets a stopped member run again.
     Start(Path),
-    /// Stops a member until it is started again, whatever restarts meanwhile.
+    /// Stops a member until an operator starts it again, even if its supervisor restarts meanwhile.
     Stop(Path),
-    /// Stops and starts a member, with an empty budget and base backoff; clears a failed tree.
+    /// Stops and starts a member, and resets its restart budget and backoff. This also recovers a failed tree.
     Restart(Path),
-    /// Gives a node no work any more, and moves what runs there to other nodes as these have room. Outlives its restarts.
+    /// Places no more children on a node, and moves its children to other nodes as these have free slots. The node
+    /// stays drained across its restarts.
     Drain(NodeName),
-    /// Gives a drained node work again. What has not left it yet stays.
+    /// Lets a drained node take children again. Children that have not moved yet stay.
     Undrain(NodeName),
     /// Forgets a node that has no session.
     RemoveNode(NodeName),
-    /// Stops a member as [`Self::Stop`] does, and says wherever it is shown that it is dangerous to start.
+    /// Stops a member like [`Self::Stop`], and marks it in all output as dangerous to start.
     Quarantine(Path),
-    /// Forgets a node whose machine an operator has declared dead. Its kept children count as ended, and start elsewhere.
-    /// Refused while a lease of it may run.
+    /// Forgets a node whose machine an operator has declared dead. Children that outlived its lease count as ended, and
+    /// start elsewhere. This is refused while the node may still hold a lease.
     RemoveDeadNode(NodeName),
     /// As [`Self::Apply`], and says what becomes of the messages of mailboxes that are not in the spec any more.
     ApplyLeaving(TreeSpec, Leftover),
@@ -64,51 +66,52 @@ pub enum Change {
     Scale {
         /// The pool.
         pool: Path,
-        /// How many.
+        /// The new number of workers.
         count: u32,
     },
     /// Puts messages into a mailbox, all of them or none.
     Send {
         /// The worker or pool.
         to: Path,
-        /// They; at most [`crate::mail::MAX_BATCH`], and [`crate::mail::MAX_BATCH_BYTES`] together.
+        /// The messages. There may be at most [`crate::mail::MAX_BATCH`], with [`crate::mail::MAX_BATCH_BYTES`]
+        /// together.
         messages: Vec<NewMessage>,
-        /// Who gets the reply: whoever asks, by the name in its certificate, and nobody else. One message only. `None`: no reply
-        /// is kept.
+        /// The only client that may read the reply, by the name in its certificate. That needs exactly one message.
+        /// With `None`, no reply is stored.
         asks: Option<NodeName>,
     },
-    /// Hands nothing out of a mailbox any more, until it is resumed. What is held is settled as ever.
+    /// Stops deliveries from a mailbox until it is resumed. Workers still settle the messages that they hold.
     Pause(Path),
-    /// Hands out of a paused mailbox again.
+    /// Resumes deliveries from a paused mailbox.
     Resume(Path),
-    /// Dead letters wait for workers again: the same ids, attempts from zero, a new life.
+    /// Puts dead letters back into the queue. They keep their ids, and their attempts count from zero again.
     Redrive {
-        /// Their mailbox.
+        /// The mailbox of the letters.
         from: Path,
-        /// Which.
+        /// The filter that selects the letters.
         letters: Letters,
-        /// How many a second, at least 1; `None`: all at once.
+        /// The number of letters to enqueue per second, at least 1. `None` enqueues all at once.
         rate: Option<u32>,
     },
     /// Forgets dead letters.
     PurgeDead {
-        /// Their mailbox.
+        /// The mailbox of the letters.
         from: Path,
-        /// Which.
+        /// The filter that selects the letters.
         letters: Letters,
     },
-    /// Forgets the messages of a mailbox that wait.
+    /// Deletes all waiting messages of a mailbox.
     PurgeWaiting(Path),
     /// Deletes single waiting messages. It is refused if one of them is not waiting.
     PurgeMessages {
-        /// Their mailbox.
+        /// The mailbox of the messages.
         from: Path,
-        /// Their ids; at most 1,000.
+        /// The ids of at most 1,000 messages.
         ids: Vec<String>,
     },
     /// Creates or revokes a token.
     Token(TokenChange),
-    /// Applies a kept spec of a tree again.
+    /// Applies an earlier spec of a tree again.
     Revert {
         /// The tree.
         tree: TreeName,
@@ -125,12 +128,12 @@ pub enum Change {
         to: Path,
         /// The messages.
         messages: Vec<NewMessage>,
-        /// When they are due.
+        /// When the messages are due.
         when: SendTime,
     },
     /// Deletes scheduled messages. It is refused if one of them is no longer scheduled.
     CancelScheduled {
-        /// Their mailbox.
+        /// The mailbox of the messages.
         from: Path,
         /// At most 1,000 ids, or `None` for all scheduled messages.
         ids: Option<Vec<String>>,
@@ -141,7 +144,7 @@ pub enum Change {
     Job(Path, JobAction),
     /// Deletes the state of keys. It is refused if one of them has no state, or if a worker holds one of its messages.
     DeleteStates {
-        /// Their mailbox.
+        /// The mailbox of the keys.
         from: Path,
         /// At most 1,000 keys, or `None` for all keys.
         keys: Option<Vec<String>>,
@@ -155,31 +158,31 @@ pub enum Change {
 /// What a change did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changed {
-    /// One line for each difference; empty where everything was so already.
+    /// The differences that the change made. The list is empty if nothing had to change.
     pub differences: Vec<Difference>,
-    /// The number of the last event in the state after it: a place from which to follow.
+    /// The number of the last event after the change. A client can follow events from there.
     pub event: u64,
-    /// What became of messages, where it was about some.
+    /// The effect on messages, if the change was about messages.
     pub mail: Option<MailChanged>,
 }
 
 /// What a change did to messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MailChanged {
-    /// They were sent.
+    /// The messages were sent.
     Sent(Sent),
-    /// So many were redriven or purged.
+    /// This many messages were redriven or purged.
     Moved(u64),
 }
 
-/// One difference between what is and what a spec says.
+/// One difference between the current tree and a spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     /// The member.
     pub path: Path,
-    /// What happens to it.
+    /// What happens to the member.
     pub what: DifferenceKind,
-    /// The keys that differ, for a change; empty otherwise.
+    /// The spec keys that differ. The list is empty unless the member's spec changes.
     pub keys: Vec<String>,
     /// Why the member does not start yet. If it is `Changed`, this is a supervisor above it that is down. Otherwise it
     /// is one of the removed children that must end first.
@@ -202,18 +205,18 @@ impl Difference {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum DifferenceKind {
-    /// It is new.
+    /// The member is new.
     Added,
-    /// It is gone.
+    /// The member is removed.
     Removed,
-    /// A process whose spec changed: it is restarted.
+    /// The spec of a process has changed, so the process is restarted.
     Restarted,
-    /// Something changed that restarts nothing.
+    /// The spec has changed in a way that restarts nothing.
     Changed,
-    /// The operator started it.
+    /// An operator started the member.
     Started,
-    /// The operator stopped it.
+    /// An operator stopped the member.
     Stopped,
-    /// It is to move to another node.
+    /// The child will move to another node.
     Moved,
 }

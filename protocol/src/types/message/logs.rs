@@ -11,9 +11,9 @@ use crate::types::ids::{NodeName, Path};
 /// A place in the log of one child on one node. It does not depend on the clock, and rotation does not change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// Identifies an unbroken series of files. A new series begins if somebody removes or empties the newest file.
+    /// Identifies an unbroken sequence of log files. A new one begins if somebody removes or empties the newest file.
     pub series: u32,
-    /// Bytes since the start of the series.
+    /// The bytes since the start of that sequence of files.
     pub offset: u64,
 }
 
@@ -34,13 +34,13 @@ pub struct LogReadOptions {
     pub node: Option<NodeName>,
 }
 
-/// Says where a stream continues.
+/// The point at which a broken stream of log lines continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogResume {
     /// The positions of the nodes that have answered before.
     pub positions: BTreeMap<NodeName, LogPositions>,
-    /// When following began. The other nodes send all lines since then.
+    /// When the client began to follow the logs. Nodes without a position send all lines since then.
     pub began: Duration,
-    /// The tail of the first request. The other nodes send at least so many lines.
+    /// The `tail` of the first request. Nodes without a position send at least this many lines.
     pub tail: u32,
 }

@@ -13,19 +13,19 @@ use crate::types::{message::Found, rejection::Rejection};
 /// How fresh an answer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Freshness {
-    /// Contains every write that was answered before it was asked. Falls back to the local state, labelled with its age, when
-    /// no leader is found within 2 s.
+    /// The answer contains every write that was confirmed before the query. If the node finds no leader within 2 s, it
+    /// answers from its local state and reports the age of that state.
     Linearizable,
-    /// Whatever the asked node knows.
+    /// The node answers from its local state.
     Stale,
 }
 
-/// What can be read.
+/// A read of the replicated state. Each variant names the [`Found`] that answers it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// The rows of all trees, or of what lies at and below a path: [`Found::Tree`].
     Tree(Option<Path>),
-    /// Why a member is as it is and what happens next: [`Found::Explanation`].
+    /// Why a member is in its state, and what happens next: [`Found::Explanation`].
     Explain(Path),
     /// How a member's runs ended: [`Found::History`].
     History(Path),
@@ -35,9 +35,9 @@ pub enum Query {
     Cluster,
     /// What applying a spec would do: [`Found::Differences`].
     Diff(TreeSpec),
-    /// Whether a member is settled, for `wait`: [`Found::Settled`].
+    /// Whether the children at and below a path are ready, for `pando wait`: [`Found::Settled`].
     Settled(Path),
-    /// Who takes part in Raft, learners included: [`Found::Members`].
+    /// The voters and learners: [`Found::Members`].
     Members,
     /// The mailboxes at and below a path, or all: [`Found::Mailboxes`].
     Mailboxes(Option<Path>),
@@ -45,29 +45,30 @@ pub enum Query {
     DeadLetters {
         /// The mailbox.
         of: Path,
-        /// Which.
+        /// The filter that selects the letters.
         letters: Letters,
-        /// Only those with a higher number than this.
+        /// Selects only letters with a higher number than this.
         after: u64,
-        /// At most so many; at most 1,000 are given, and fewer where they are large: whoever wants all asks until none comes.
+        /// The most letters to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page
+        /// is the end.
         limit: u32,
-        /// Whether with headers, payloads and what workers wrote to standard error.
+        /// Whether to include headers, payloads and the standard error of workers.
         whole: bool,
     },
-    /// One dead letter with its payload: [`Found::DeadLetters`], with one.
+    /// One dead letter with its payload: [`Found::DeadLetters`].
     DeadLetter {
         /// The mailbox.
         of: Path,
-        /// Its id.
+        /// The id of the letter.
         id: String,
     },
     /// What became of a message that was sent with `asks`: [`Found::Asked`].
     Asked {
         /// The mailbox.
         of: Path,
-        /// Its number.
+        /// The number of the message.
         number: u64,
-        /// Who asked, by the name in its certificate.
+        /// The client that asked, by the name in its certificate.
         by: NodeName,
     },
     /// The first row of each tree: [`Found::Tree`]. Nodes of the first release answer with [`Rejection::BadRequest`].
@@ -76,7 +77,7 @@ pub enum Query {
     Messages {
         /// The mailbox.
         of: Path,
-        /// Only those with a higher number than this.
+        /// Selects only messages with a higher number than this.
         after: u64,
         /// The most to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page is the end.
         limit: u32,
@@ -87,13 +88,13 @@ pub enum Query {
     Message {
         /// The mailbox.
         of: Path,
-        /// Its id.
+        /// The id of the message.
         id: String,
     },
     /// All tokens, or the one with this hash: [`Found::Tokens`]. Older clients cannot read the role `operator`, so the
     /// list of all tokens shows it as `admin`. Prefer [`Self::AllTokens`].
     Tokens(Option<TokenHash>),
-    /// The kept specs of a tree: [`Found::Specs`].
+    /// The stored specs of a tree: [`Found::Specs`].
     Specs(TreeName),
     /// The same as [`Self::Tree`], with the memory and CPU that each child uses.
     Usage(Option<Path>),
@@ -134,7 +135,7 @@ pub enum Query {
         /// The key.
         key: String,
     },
-    /// A kept spec of a tree: [`Found::Spec`].
+    /// One stored spec of a tree: [`Found::Spec`].
     Spec {
         /// The tree.
         tree: TreeName,
@@ -143,7 +144,7 @@ pub enum Query {
         /// Whether to include the values of `env`, of headers and of URLs. Only an admin may ask for them.
         with_secrets: bool,
     },
-    /// How far the work at and below a path is: [`Found::Deployment`].
+    /// The progress of the updates and moves at and below a path: [`Found::Deployment`].
     Deployment(Path),
     /// The moves that would reach a goal: [`Found::Moves`].
     Moves(MoveGoal),

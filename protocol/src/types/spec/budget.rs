@@ -1,18 +1,18 @@
-//! Whether a restart budget can be spent at all: the most crashes that backoff lets into one window.
+//! Checks whether a restart budget can be exhausted at all, given the delays of the backoff.
 //!
-//! A budget of `max_restarts` is spent by one crash more than that, all within one window, the first and the last less
-//! than `within` apart. Between two crashes of one child lies at least one delay of its backoff; crashes of several
-//! children lie apart by nothing. So a child can add one crash, and one more for each delay that still fits.
+//! Exhausting a budget takes `max_restarts + 1` crashes, of which the first and the last are less than `within` apart.
+//! At least one backoff delay lies between two crashes of the same child, but different children can crash at the same
+//! time. So each child can contribute one crash, and one more for each delay that fits into the window.
 
 use std::time::Duration;
 
 use super::{Backoff, ChildSpec, ExitAction, Intensity, MAX_MAX_RESTARTS, Restart, Work};
 
-/// How many crashes `children` can bring into one window of their supervisor's budget, where these are too few to spend
-/// it. `None`: it can be spent, or it is not the backoff that keeps it from being spent.
+/// The most crashes that `children` can have in one window, if these are too few to exhaust their supervisor's budget.
+/// Returns `None` if the budget can be exhausted, or if something other than the backoff prevents that.
 ///
-/// Errs on the side of `None`: a supervisor or a child with an account of its own counts like any child, though each crash
-/// that it charges here took more than one delay.
+/// In doubt, the result is `None`. A supervisor or a child with its own budget counts like any child, although each
+/// crash that it passes upwards takes more than one delay.
 pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[ChildSpec]) -> Option<u32> {
     if is_refused_already(max_restarts, within) {
         return None;
@@ -30,7 +30,7 @@ pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[Chil
     delayed.then_some(most)
 }
 
-/// The same for the account of a single child.
+/// Works like [`most_crashes`] for a child's own budget.
 pub(super) fn most_crashes_alone(max_restarts: u32, within: Duration, child: &ChildSpec) -> Option<u32> {
     if is_refused_already(max_restarts, within) || !is_restarted(child) {
         return None;
@@ -39,7 +39,7 @@ pub(super) fn most_crashes_alone(max_restarts: u32, within: Duration, child: &Ch
     (most <= max_restarts).then_some(most)
 }
 
-/// Whether the budget is out of bounds, which says more than that it cannot be spent.
+/// Whether the budget's values are out of range. That mistake is reported instead, because it is more precise.
 fn is_refused_already(max_restarts: u32, within: Duration) -> bool {
     max_restarts > MAX_MAX_RESTARTS || within.is_zero()
 }
@@ -51,7 +51,8 @@ fn charges_its_supervisor(child: &ChildSpec) -> bool {
     }
 }
 
-/// Whether backoff stands between two crashes of the child. A temporary child crashes once, unless a rule restarts it.
+/// Whether the child can crash again after a backoff delay. A temporary child crashes only once, unless an exit rule
+/// restarts it.
 fn is_restarted(child: &ChildSpec) -> bool {
     let by_rule = match &child.work {
         Work::Process(spec) => spec.on_exit.iter().any(|rule| rule.action == ExitAction::Restart),
@@ -60,7 +61,7 @@ fn is_restarted(child: &ChildSpec) -> bool {
     child.restart != Restart::Temporary || by_rule
 }
 
-/// The most restarts, up to `enough`, that can follow one another in less than `within`.
+/// The most consecutive restarts, up to `enough`, that fit into less than `within`.
 fn restarts_within(enough: u32, within: Duration, backoff: &Backoff) -> u32 {
     let sums = Sums::of(backoff, enough);
     let (mut fits, mut too_many) = (0, enough + 1);
@@ -75,7 +76,7 @@ fn restarts_within(enough: u32, within: Duration, backoff: &Backoff) -> u32 {
     fits
 }
 
-/// The sums of the first delays at their shortest.
+/// The prefix sums of a backoff's shortest delays.
 struct Sums {
     of_first: Vec<Duration>,
     reset_after: Duration,
@@ -92,8 +93,9 @@ impl Sums {
         Self { of_first, reset_after: backoff.reset_after }
     }
 
-    /// The least time that `restarts` in a row take. A run that is healthy for `reset_after` begins the delays anew, which
-    /// may be quicker than to wait out the long ones; as delays only grow, rows of equal length are then the quickest.
+    /// The least time that this many consecutive restarts take. A run that stays healthy for `reset_after` resets the
+    /// backoff, which may be quicker than waiting for the long delays. Delays only grow, so evenly spaced resets are
+    /// quickest.
     fn least(&self, restarts: u32) -> Duration {
         let mut least = self.first(restarts);
         for rows in 2..=restarts {
@@ -177,7 +179,7 @@ mod tests {
         let children = [process(slow()), process(slow())];
         assert_eq!(most_crashes(3, millis(51), &children), None);
         assert_eq!(most_crashes(3, millis(50), &children), Some(2));
-        // Two crashes of two children wait for nothing.
+        // Two children can crash at the same time, without any delay.
         assert_eq!(most_crashes(1, millis(1), &children), None);
     }
 
@@ -211,7 +213,7 @@ mod tests {
     fn a_child_that_never_charges_its_supervisor_spends_nothing() {
         let unlimited = changed(process(slow()), |spec| spec.intensity = Some(Intensity::Unlimited));
         assert_eq!(most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]), Some(1));
-        // Where no child charges it, it is not the backoff that keeps the budget whole.
+        // If no child charges the budget, the backoff is not the reason why it is never exhausted.
         assert_eq!(most_crashes(1, millis(50), &[unlimited]), None);
     }
 

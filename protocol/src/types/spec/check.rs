@@ -1,4 +1,4 @@
-//! What a spec must keep as a whole: bounds, names, and budgets that can be spent.
+//! Validates a whole spec: its limits, its names, and whether its restart budgets can be exhausted.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,25 +23,25 @@ mod on_demand;
 mod ports;
 pub(super) mod process;
 
-/// A mistake that a spec has as a whole. `at` names the member.
+/// A mistake that the validation of a whole spec has found.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{at}: {what}")]
 pub struct SpecMistake {
     /// The member with the mistake.
     pub at: Path,
-    /// The key of it with the mistake, as in the file (`backoff`, `intensity.within`, `env.HOME`); empty for the member itself.
+    /// The spec key with the mistake, such as `backoff`, `intensity.within` or `env.HOME`. It is empty if the mistake
+    /// concerns the member itself.
     pub key: String,
     /// What is wrong, what was expected, and what to do.
     pub what: String,
 }
 
 impl TreeSpec {
-    /// Checks everything that types cannot say: bounds, names that occur twice, and budgets that cannot be spent. Both the reader
-    /// of files and the cluster itself call it, so that bytes from the wire are held to the same rules. Never panics, whatever the
-    /// spec holds.
+    /// Checks everything that the types cannot enforce: limits, duplicate names, and budgets that can never be
+    /// exhausted. Both the reader of files and the cluster call this, so a spec from the network meets the same rules.
+    /// It never panics.
     ///
-    /// # Errors
-    /// Every mistake, in the order of the spec; at least one, and not more than a thousand.
+    /// The error lists 1 to 1,000 mistakes, in the order of the spec.
     pub fn check(&self) -> Result<(), Vec<SpecMistake>> {
         let mut check = Check {
             members: 0,
@@ -83,9 +83,9 @@ struct Check {
     spawned: u32,
     cron_jobs: usize,
     mistakes: Vec<SpecMistake>,
-    /// The outermost supervisor above that keeps everything below it on one node.
+    /// The outermost ancestor that keeps all processes below it on one node.
     colocated_by: Option<Path>,
-    /// The outermost supervisor above whose children stand and fall together.
+    /// The outermost ancestor whose children restart as a group.
     grouped_by: Option<Path>,
 }
 
@@ -113,7 +113,7 @@ impl Check {
             }
             if path.depth() > MAX_DEPTH {
                 self.refuse(&path, "", format!("{} levels deep: at most {MAX_DEPTH} are allowed", path.depth()));
-                continue; // Deeper ones say nothing new, and the walk must end.
+                continue; // Deeper members would repeat this mistake, and the recursion must end.
             }
             self.child(&path, child, spec.auto_shutdown);
         }
@@ -163,7 +163,7 @@ impl Check {
         self.intensity(at, pool.intensity);
         self.process(at, &pool.process);
         self.ports(at, &pool.process, Some(pool.count));
-        // First the number: a supervisor with as many children as a number of 32 bits can say does not fit into memory.
+        // The count is checked first, because a supervisor with billions of children would not fit into memory.
         if pool.count as usize <= MAX_MEMBERS
             && let Intensity::Limited { max_restarts, within } = pool.intensity
             && let Some(supervisor) = child.as_supervisor()
@@ -262,7 +262,7 @@ impl Check {
         }
     }
 
-    /// Whether the children of a supervisor can spend its budget at all.
+    /// Refuses a supervisor's budget that its children can never exhaust.
     fn spendable(&mut self, at: &Path, intensity: Intensity, children: &[ChildSpec]) {
         let Intensity::Limited { max_restarts, within } = intensity else { return };
         if let Some(most) = budget::most_crashes(max_restarts, within, children) {
@@ -270,7 +270,7 @@ impl Check {
         }
     }
 
-    /// Whether a child can spend its own account.
+    /// Refuses a child's own budget if the child can never exhaust it.
     fn own_account(&mut self, at: &Path, intensity: Intensity, child: &ChildSpec) {
         let Intensity::Limited { max_restarts, within } = intensity else { return };
         if let Some(most) = budget::most_crashes_alone(max_restarts, within, child) {
@@ -309,14 +309,14 @@ impl Backoff {
     }
 }
 
-/// A duration as a spec file has it: `25h`, `90m`, `50ms`.
+/// Displays a duration in the syntax of a spec file, such as `25h`, `90m` or `50ms`.
 pub(crate) struct Written(pub Duration);
 
 impl fmt::Display for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.as_nanos();
         for (unit, each) in [("h", 3_600_000_000_000), ("m", 60_000_000_000), ("s", 1_000_000_000), ("ms", 1_000_000)] {
-            // A minute is `60s` to most who write it; hours are not counted in minutes.
+            // Most people write one minute as `60s`, so it is shown that way.
             if nanos >= each && nanos.is_multiple_of(each) && !(unit == "m" && nanos == each) {
                 return write!(f, "{}{unit}", nanos / each);
             }
@@ -325,7 +325,7 @@ impl fmt::Display for Written {
     }
 }
 
-/// Most mistakes that are listed, so that the refusal of any spec fits into a frame. What follows a thousand is not news.
+/// The most mistakes that are listed, so that the refusal of any spec fits into a frame.
 const MAX_MISTAKES: usize = 1_000;
 
 #[cfg(test)]

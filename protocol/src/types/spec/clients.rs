@@ -27,7 +27,7 @@ impl IpNetwork {
         equal_bits >= self.prefix.into()
     }
 
-    /// Whether it contains all IPv4 addresses or all IPv6 addresses.
+    /// Whether the network contains all IPv4 addresses or all IPv6 addresses.
     pub(super) fn is_everything(&self) -> bool {
         self.prefix == 0
     }

@@ -12,18 +12,19 @@ use crate::types::codec::table as added;
 /// The shortest `stop_after`. With less, a single late renewal would stop the child.
 pub const MIN_STOP_AFTER: Duration = Duration::from_secs(1);
 
-/// What becomes of a run whose node does not reach the cluster within its lease.
+/// What happens to a run if its node does not reach the cluster within its lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "EncodedChoice", into = "EncodedChoice")]
 pub enum OnDisconnect {
-    /// Its node kills it at the end of the lease, and it is started elsewhere.
+    /// The node kills the run at the end of the lease, and the cluster starts the child elsewhere.
     #[default]
     Stop,
-    /// It runs on, and nothing is started elsewhere: it is *unreachable* until its node is back, or is known to be gone.
+    /// The run continues, and is not replaced. The child is *unreachable* until its node is back, or is known to be
+    /// dead.
     Keep,
-    /// It keeps running, its node restarts it after a crash, and the cluster starts a replacement too.
+    /// The run continues, and its node restarts it after a crash. The cluster starts a replacement too.
     Continue,
-    /// Its node stops it this long after the last renewal of the lease. The cluster replaces it only after that.
+    /// The node stops the run this long after the last renewal of the lease. The cluster replaces it only after that.
     StopAfter(Duration),
 }
 

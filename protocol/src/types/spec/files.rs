@@ -22,13 +22,13 @@ const MAX_URL_BYTES: usize = 16 << 10;
 /// A file that is copied into a child's own folder before the child starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildFile {
-    /// Its path below that folder.
+    /// The path of the file below that folder.
     pub to: String,
-    /// The checksum of its content.
+    /// The checksum of the file's content.
     pub checksum: Checksum,
-    /// Its permission bits.
+    /// The permission bits of the file.
     pub mode: u32,
-    /// The URL from which nodes download it. If this is `None`, the voters store it.
+    /// The URL from which nodes download the file. If this is `None`, the voters store the file.
     pub url: Option<String>,
 }
 
@@ -65,22 +65,23 @@ impl ProcessSpec {
         self.files.iter().filter(|file| file.url.is_none()).map(|file| file.checksum).chain(pieces.copied())
     }
 
-    /// Its packages, and the archive of its image.
+    /// The packages of the process, and the archive of its image.
     pub fn all_packages(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().chain(self.image.as_ref().map(|image| &image.archive))
     }
 
-    /// Whether its node has to get anything before it can start.
+    /// Whether the node has to fetch files before the process can start.
     pub fn has_files(&self) -> bool {
         !self.files.is_empty() || self.all_packages().next().is_some()
     }
 
-    /// Whether nodes need its whole spec to get its files ahead, through [`FileCall::Prepare`](crate::files::FileCall::Prepare).
+    /// Whether nodes need the whole spec to prefetch its files, through
+    /// [`FileCall::Prepare`](crate::files::FileCall::Prepare).
     pub fn must_be_prepared(&self) -> bool {
         self.all_packages().next().is_some() || !self.download_headers.is_empty()
     }
 
-    /// Whether the image says what to run.
+    /// Whether the process runs the default command of its image.
     pub fn runs_command_of_image(&self) -> bool {
         self.image.is_some() && self.command.program.is_empty() && self.command.args.is_empty()
     }

@@ -1,4 +1,5 @@
-//! A tree as a list, for wire and disk: depth is a number here, so that no bytes can make a reader recurse.
+//! The encoding of a tree as a flat list. Each member carries its depth as a number, so untrusted bytes cannot make the
+//! decoder recurse without limit.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ struct FlatSupervisor {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct FlatMember {
-    /// 0 directly below the root.
+    /// The depth of the member. It is 0 directly below the root.
     depth: u8,
     id: ChildId,
     restart: Restart,
@@ -62,7 +63,7 @@ fn flatten(supervisor: SupervisorSpec, depth: u8, members: &mut Vec<FlatMember>)
         members[at].work = match work {
             Work::Process(spec) => FlatWork::Process(spec),
             Work::Pool(pool) => FlatWork::Pool(pool),
-            // A spec deeper than MAX_DEPTH was never valid; its depth stops counting and the reader refuses it.
+            // A spec deeper than MAX_DEPTH is invalid. Its depth saturates here, and the decoder refuses it.
             Work::Supervisor(spec) => FlatWork::Supervisor(flatten(spec, depth.saturating_add(1), members)),
         };
     }
@@ -86,7 +87,7 @@ impl TryFrom<FlatTree> for TreeSpec {
 
 type Members = std::iter::Peekable<std::vec::IntoIter<FlatMember>>;
 
-/// Takes the members that stand at `depth`, and what lies below each. Recurses at most [`MAX_DEPTH`] deep.
+/// Builds a supervisor from the next members at `depth` and their descendants. Recurses at most [`MAX_DEPTH`] deep.
 fn nest(supervisor: FlatSupervisor, depth: u8, members: &mut Members) -> Result<SupervisorSpec, String> {
     if usize::from(depth) > MAX_DEPTH {
         return Err(format!("a tree deeper than {MAX_DEPTH} levels"));

@@ -80,9 +80,9 @@ impl Recheck {
 pub struct NetworkCheck {
     /// A name, an IPv4 address, or an IPv6 address in brackets. It is never empty.
     pub host: String,
-    /// `None`: one of the child's own ports.
+    /// The port. `None` means one of the child's own ports.
     pub port: Option<u16>,
-    /// The path and query of a GET request. `None`: the connection alone counts.
+    /// The path and query of a GET request. With `None`, the check only opens a TCP connection.
     pub path: Option<String>,
     /// The name of the child's port, if `port` is `None`. Without a name, the check uses `$PORT`.
     #[serde(default, with = "added::CheckedPort")]
@@ -91,9 +91,6 @@ pub struct NetworkCheck {
 
 impl NetworkCheck {
     /// Reads a URL. The scheme and the host are optional, and a path alone means the child's own port.
-    ///
-    /// # Errors
-    /// What is wrong with the URL.
     pub fn http(url: &str) -> Result<Self, String> {
         let url = url.trim().split('#').next().unwrap_or_default();
         let (has_scheme, rest) = match url.split_once("://").filter(|(scheme, _)| !scheme.contains('/')) {
@@ -113,9 +110,6 @@ impl NetworkCheck {
     }
 
     /// Reads `HOST:PORT` or `HOST:NAME`. The default host is 127.0.0.1, and the default port is the child's own.
-    ///
-    /// # Errors
-    /// What is wrong with the address.
     pub fn tcp(address: &str) -> Result<Self, String> {
         let address = address.trim().trim_start_matches("tcp://");
         if address.contains(['$', '{']) {
@@ -171,7 +165,7 @@ impl Ready {
 }
 
 impl ProcessSpec {
-    /// The further keys of its checks, or their defaults.
+    /// The further keys of the health checks, or their defaults.
     pub fn checks(&self) -> &CheckOptions {
         static NONE: CheckOptions = CheckOptions {
             ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None },

@@ -16,9 +16,10 @@ pub const MAX_RETRIES: u32 = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobSpec {
-    /// The times at which it runs. Without a schedule, it runs when its supervisor starts. The payload must be empty.
+    /// The times at which the job runs. Without a schedule, it runs when its supervisor starts. The payload must be
+    /// empty.
     pub schedule: Option<ScheduleSpec>,
-    /// A run that lasts longer is stopped, and has failed.
+    /// The time limit of a run. A run that lasts longer is stopped, and counts as failed.
     pub timeout: Option<Duration>,
     /// How often a failed run is repeated.
     pub retries: u32,

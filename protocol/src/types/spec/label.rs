@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "(String, String)", into = "(String, String)")]
 pub struct Label {
-    /// 1 to 63 characters of `a-z A-Z 0-9 . _ - /`.
+    /// The key, with 1 to 63 characters of `a-z A-Z 0-9 . _ - /`.
     pub key: String,
-    /// 0 to 63 characters of the same.
+    /// The value, with 0 to 63 characters of the same set.
     pub value: String,
 }
 

@@ -9,18 +9,18 @@ use crate::types::codec::table as added;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct ResourceLimits {
-    /// Bytes of memory for all its processes together.
+    /// The bytes of memory for all processes of the run together.
     pub memory: Option<u64>,
-    /// Thousandths of a core for all its processes together.
+    /// The thousandths of a core for all processes of the run together.
     pub millicores: Option<u32>,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub processes: Option<u32>,
-    /// Open files of each process.
+    /// The number of open files of each process.
     pub open_files: Option<u32>,
 }
 
 impl ResourceLimits {
-    /// Whether only a cgroup can enforce one of them.
+    /// Whether one of these limits needs a cgroup.
     pub fn need_cgroup(&self) -> bool {
         self.memory.is_some() || self.millicores.is_some() || self.processes.is_some()
     }
@@ -29,9 +29,9 @@ impl ResourceLimits {
 /// The user and the group of a process, each as a name or a number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunAs {
-    /// `None`: the user of the node.
+    /// The user. `None` means the user of the node.
     pub user: Option<String>,
-    /// `None`: the primary group of the user.
+    /// The group. `None` means the primary group of the user.
     pub group: Option<String>,
 }
 
@@ -68,30 +68,30 @@ impl NodeAbilities {
         }
     }
 
-    /// The keys among them that need a cgroup.
+    /// The spec keys among these abilities that need a cgroup.
     pub fn cgroup_keys(self) -> Vec<&'static str> {
         let keys = [(self.memory, "memory"), (self.cpu, "cpu"), (self.processes, "processes")];
         keys.into_iter().filter_map(|(has, key)| has.then_some(key)).collect()
     }
 }
 
-/// What a node found out about itself when it started.
+/// The limits that a node can enforce, as it detected them at its start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Enforcement {
-    /// What it can enforce.
+    /// The spec keys that the node can enforce.
     pub abilities: NodeAbilities,
-    /// Why it cannot enforce all limits that need a cgroup, and what to do.
+    /// Why the node cannot enforce all limits that need a cgroup, and what to do.
     pub cgroup_problem: Option<String>,
 }
 
 impl ProcessSpec {
-    /// Its resource limits.
+    /// The resource limits of the process.
     pub fn resource_limits(&self) -> ResourceLimits {
         self.limits.as_deref().copied().unwrap_or_default()
     }
 
-    /// What its node must be able to enforce.
+    /// The abilities that a node needs to run the process.
     pub fn needed_abilities(&self) -> NodeAbilities {
         let ResourceLimits { memory, millicores, processes, open_files } = self.resource_limits();
         NodeAbilities {

@@ -1,4 +1,4 @@
-//! What a worker is fed from. See `docs/design.md#mailboxes`.
+//! The key `mailbox`, which makes a child a worker. See `docs/design.md#mailboxes`.
 
 use std::time::Duration;
 
@@ -7,29 +7,31 @@ use serde::{Deserialize, Serialize};
 use super::{Backoff, MAX_BACKOFF};
 use crate::types::codec::table as added;
 
-/// Most bytes that all mailboxes of a cluster hold together, dead letters included. See `docs/mailboxes.md#capacity`.
+/// The most bytes that all mailboxes of a cluster hold together, dead letters included. See
+/// `docs/mailboxes.md#capacity`.
 pub const MAX_MAIL_BYTES: u64 = 512 << 20;
-/// How far the delay of retries grows beyond `retry_delay`: doubled at each, to this many times it.
+/// The retry delay doubles with each attempt, up to this multiple of `retry_delay`.
 const RETRY_GROWTH: u32 = 64;
 
 /// The mailbox of a worker or pool. See `docs/design.md#mailboxes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailboxSpec {
-    /// Attempts that a message can be charged with before it is set aside. Default 3.
+    /// The number of charged attempts after which a message becomes a dead letter. Default 3.
     pub max_attempts: Attempts,
-    /// How long a message waits after a charged attempt; doubled with each, up to 64 times this, and up to a quarter longer at
-    /// random. Default none.
+    /// How long a message waits after a charged attempt. The delay doubles with each attempt, up to 64 times this
+    /// value, and jitter adds up to a quarter. Default zero.
     pub retry_delay: Duration,
-    /// A message that was started is hung after this long without progress, and its worker is killed; so is one that holds
-    /// messages and starts none. Default 30 s.
+    /// A worker is killed if it makes no progress with a started message for this long, or if it holds messages and
+    /// starts none. Default 30 s.
     pub handling_timeout: Duration,
-    /// Most messages that a worker holds at once, where it says when it starts one; at least 1. Default 16.
+    /// The most messages that a worker holds at once, at least 1. It applies only to workers that report when they
+    /// start a message. Default 16.
     pub prefetch: u32,
-    /// Most messages, dead letters included. Default 100,000.
+    /// The most messages in the mailbox, dead letters included. Default 100,000.
     pub max_messages: u32,
-    /// Most bytes, dead letters included. Default 64 MiB.
+    /// The most bytes in the mailbox, dead letters included. Default 64 MiB.
     pub max_bytes: u64,
-    /// Different messages that a worker crashes or fails on in a row before it counts as sick. Default 5.
+    /// A worker counts as sick after it has crashed or failed on this many different messages in a row. Default 5.
     pub suspect_after: u32,
     /// The number of lost nodes at which a message becomes a dead letter. Default 2.
     pub max_node_losses: u32,
@@ -41,14 +43,14 @@ pub struct MailboxSpec {
 /// How many attempts a message is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Attempts {
-    /// So many; at least 1.
+    /// This many attempts, at least 1.
     Limited(u32),
-    /// Without end. Must be said, and only with a `retry_delay`.
+    /// No limit. For `max_attempts`, this needs a `retry_delay`.
     Unlimited,
 }
 
 impl Attempts {
-    /// Whether a message that was charged so often has had them all.
+    /// Whether a message with this many charged attempts has none left.
     pub fn are_spent(self, charged: u32) -> bool {
         match self {
             Self::Limited(most) => charged >= most,
@@ -74,7 +76,7 @@ impl Default for MailboxSpec {
 }
 
 impl MailboxSpec {
-    /// The delay after the `n`-th charged attempt (from 1), before what is added at random.
+    /// The delay after the `n`-th charged attempt (from 1), without jitter.
     pub fn retry_after(&self, n: u32) -> Duration {
         let cap = self.retry_delay.saturating_mul(RETRY_GROWTH).min(MAX_BACKOFF).max(self.retry_delay);
         let growing = Backoff { base: self.retry_delay, cap, factor: 2, jitter: 0, reset_after: Duration::ZERO };

@@ -24,10 +24,10 @@ pub type Parameters = BTreeMap<String, Option<String>>;
 /// How a process starts on request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnDemand {
-    /// It is the process of a [`Pool`] whose children are spawned by name. In the spec that a runner gets, the values of
-    /// the child replace the defaults.
+    /// The process belongs to a [`Pool`] whose children are spawned by name. In the spec that a runner gets, the values
+    /// of the child replace the defaults.
     Template(Parameters),
-    /// It is the only child of a tree that lives as long as a client renews it.
+    /// The process is the only child of a tree that lives as long as a client renews it.
     Task {
         /// The tree is deleted after this time without a renewal.
         abandon_after: Duration,
@@ -40,7 +40,8 @@ impl ProcessSpec {
         if let OnDemand::Template(parameters) = self.on_demand.as_deref()? { Some(parameters) } else { None }
     }
 
-    /// Whether its children have ever new names, so that each run gets a folder that is deleted at its end.
+    /// Whether the process is a task or a spawned child. Such children keep getting new names, so each run gets a
+    /// folder that is deleted at its end.
     pub fn is_transitory(&self) -> bool {
         self.on_demand.is_some() && !self.on_every_node
     }

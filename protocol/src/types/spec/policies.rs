@@ -12,9 +12,9 @@ use super::{MAX_TIME, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
 use crate::types::codec::table as added;
 use crate::types::ids::Path;
 
-/// The most paths that one `after` may name. Every start of the child looks at all of them.
+/// The most paths that one `after` may name. Every start of the child checks all of them.
 pub const MAX_DEPENDENCIES: usize = 16;
-/// The most that `update.extra` can be. Each turn of a pool looks at all its spare workers.
+/// The most that `update.extra` can be. The rules visit all spare workers each time that a pool replaces a worker.
 pub const MAX_EXTRA: u32 = 100;
 
 /// The policies of a tree, by the path of the member that has the key.
@@ -69,7 +69,7 @@ pub enum Otherwise {
 /// What follows if a child has spent the restart budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhenSpent {
-    /// Its supervisor stops all children and fails. This is the default.
+    /// The child's supervisor stops all children and fails. This is the default.
     Escalate,
     /// Only this child stays down.
     Hold,

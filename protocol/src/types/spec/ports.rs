@@ -18,9 +18,9 @@ pub const PLAIN_PORT: &str = "port";
 /// A TCP port on which a child listens.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NamedPort {
-    /// Its name, in lower case.
+    /// The name of the port, in lower case.
     pub name: String,
-    /// Its number, to which a worker of a pool adds its index. With `None`, the node chooses one for each run.
+    /// The port number, to which a worker of a pool adds its index. With `None`, the node chooses one for each run.
     pub number: Option<u16>,
 }
 
@@ -73,18 +73,18 @@ impl Default for ServiceSpec {
 }
 
 impl ProcessSpec {
-    /// The number of one of its fixed ports in the process at `path`.
+    /// The number that a fixed port has in the process at `path`.
     pub fn port_at(&self, port: &NamedPort, path: &Path) -> Option<u16> {
-        // The name of such a child is that of its node, also if it is a number.
+        // A child on every node is named after its node. Even if that name is a number, it is not an index.
         if self.on_every_node { port.number } else { port.number_at(path) }
     }
 
-    /// Whether it has the key `port` or `ports`.
+    /// Whether the spec has the key `port` or `ports`.
     pub fn has_ports(&self) -> bool {
         self.port.is_some() || !self.ports.is_empty()
     }
 
-    /// The ports of both keys.
+    /// The ports of the keys `port` and `ports`.
     pub fn all_ports(&self) -> impl Iterator<Item = NamedPort> {
         let plain = self.port.map(|number| NamedPort { name: PLAIN_PORT.into(), number: Some(number) });
         plain.into_iter().chain(self.ports.iter().cloned())
@@ -99,7 +99,7 @@ impl ProcessSpec {
         }
     }
 
-    /// The name of the port to which its service forwards.
+    /// The name of the port to which the service forwards.
     pub fn served_port(&self) -> Option<&str> {
         self.service.as_ref()?.to.as_deref().or(self.main_port())
     }

@@ -1,4 +1,4 @@
-//! The key `mailbox.schedule`. Only voters need it, so it is kept with the policies of the tree.
+//! The key `mailbox.schedule`. Only voters need it, so it is stored with the policies of the tree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::types::ids::Path;
 
 /// The most schedules in one tree. Applying a spec visits all of them in one step.
 pub const MAX_SCHEDULES: usize = 1_000;
-/// The most bytes in the payload of a schedule. Every kept spec holds a copy.
+/// The most bytes in the payload of a schedule. Every stored spec holds a copy.
 const MAX_PAYLOAD: usize = 16 << 10;
 /// The most bytes in an expression or the name of a zone. Both go into the log each time the schedule fires.
 const MAX_TEXT: usize = 256;
@@ -21,7 +21,7 @@ const MAX_TEXT: usize = 256;
 pub struct ScheduleSpec {
     /// The expression.
     pub cron: Arc<str>,
-    /// The name of its time zone. Default UTC.
+    /// The name of the time zone. Default UTC.
     pub zone: Arc<str>,
     /// The payload of each message. Default empty.
     pub payload: Arc<str>,

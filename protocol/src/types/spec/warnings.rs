@@ -44,7 +44,7 @@ impl TreeSpec {
         warnings
     }
 
-    /// An update would fail although the process gets ready in the time that its own key allows.
+    /// Warns if an update would time out although the process gets ready within its own `ready.within`.
     fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
         let (policy, ready) = (self.policies.update_of(&at)?, spec.ready.within()?);
@@ -59,7 +59,8 @@ impl TreeSpec {
     }
 }
 
-/// The default suits short messages, whereas scheduled work often takes long.
+/// Warns if a mailbox with a schedule has the default timeout. That suits short messages, but scheduled work often
+/// takes long.
 fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
     let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
     let timeout = spec.mailbox.as_ref()?.handling_timeout;

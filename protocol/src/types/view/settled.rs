@@ -5,26 +5,27 @@ use serde::{Deserialize, Serialize};
 use super::Verdict;
 use crate::types::codec::table as added;
 
-/// Whether what a spec asks for is there.
+/// Whether the children at and below a path run as their spec asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Settled {
     /// Whether everything at and below the path that should run is ready.
     pub whole: bool,
-    /// Why it can never become whole by itself: a failed tree, with its causes.
+    /// The causes if the tree has failed. It then cannot become whole by itself.
     pub failed: Option<String>,
     /// The verdict on the member.
     pub verdict: Verdict,
-    /// Children that are ready.
+    /// The number of children that are ready.
     pub ready: u32,
-    /// Children that should run.
+    /// The number of children that should run.
     pub configured: u32,
-    /// What is missing, for a line of progress: the first few members and what each waits for.
+    /// The first few members that are not ready, each with what it waits for.
     pub missing: Vec<String>,
     /// Whether a rolling update is replacing a process now.
     #[serde(default, with = "added::SettledUpdating")]
     pub updating: bool,
-    /// Why it will not become whole by itself although the tree runs: an update has halted, or a child has failed.
+    /// Why the member will not become whole by itself although its tree runs: an update has halted, or a child has
+    /// failed.
     #[serde(default, with = "added::SettledStuck")]
     pub stuck: Option<String>,
     /// Why the last update of the tree was reverted automatically.

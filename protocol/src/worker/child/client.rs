@@ -60,19 +60,13 @@ struct ConnectionState {
 }
 
 /// A message whose payload is this value in JSON.
-///
-/// # Errors
-/// The value cannot be written as JSON.
 pub fn json(value: &(impl Serialize + ?Sized)) -> Result<NewMessage, SendError> {
     let bytes = serde_json::to_vec(value);
     bytes.map(NewMessage::of).map_err(|error| ErrorKind::Refused.because(format!("the value is not JSON: {error}")))
 }
 
 impl NodeClient {
-    /// Connects to the node that has started this process.
-    ///
-    /// # Errors
-    /// This process is not the child of a node, or the node cannot be reached.
+    /// Connects to the node that has started this process. Fails if this process is not the child of a node.
     pub async fn connect() -> Result<Self, SendError> {
         let read = |name: &str| {
             std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| {
@@ -85,10 +79,8 @@ impl NodeClient {
         Self::connect_to(&socket, &secret).await
     }
 
-    /// Connects with the values of [`SOCKET_VARIABLE`] and [`SECRET_VARIABLE`]. If the secret is wrong, the requests fail.
-    ///
-    /// # Errors
-    /// The node cannot be reached.
+    /// Connects with the values of [`SOCKET_VARIABLE`] and [`SECRET_VARIABLE`]. A wrong secret makes the later requests
+    /// fail.
     pub async fn connect_to(socket: &str, secret: &str) -> Result<Self, SendError> {
         let address = socket.strip_prefix('@').map_or_else(|| socket.to_owned(), |name| format!("\0{name}"));
         let unreachable = |error: std::io::Error| {
@@ -104,17 +96,11 @@ impl NodeClient {
     }
 
     /// Sends a message to the mailbox at a path such as `/bank/accounts`. Returns its id once it is durable.
-    ///
-    /// # Errors
-    /// See [`ErrorKind`].
     pub async fn send(&self, to: &str, message: NewMessage) -> Result<String, SendError> {
         self.send_all(to, vec![message], None).await?.ids.pop().ok_or_else(mismatch)
     }
 
     /// Sends messages now or later. All of them are accepted, or none.
-    ///
-    /// # Errors
-    /// See [`ErrorKind`].
     pub async fn send_all(
         &self,
         to: &str,
@@ -129,9 +115,6 @@ impl NodeClient {
 
     /// Sends a message and waits for its reply. `wait` is a `Duration`, or [`AskOptions`]. The result is `None` if the
     /// message is done without a reply.
-    ///
-    /// # Errors
-    /// See [`ErrorKind`].
     pub async fn ask(
         &self,
         to: &str,
@@ -144,10 +127,8 @@ impl NodeClient {
         }
     }
 
-    /// Works like [`Self::ask`], and reads the reply as JSON. A missing or empty reply counts as `null`.
-    ///
-    /// # Errors
-    /// See [`ErrorKind`]. If the reply does not fit the type, the kind is [`ErrorKind::Dead`].
+    /// Works like [`Self::ask`], and reads the reply as JSON. A missing or empty reply counts as `null`. If the reply
+    /// does not fit the type, the error has the kind [`ErrorKind::Dead`].
     pub async fn ask_json<R: DeserializeOwned>(
         &self,
         to: &str,
@@ -168,7 +149,7 @@ impl NodeClient {
             return Err(ErrorKind::Refused.because(text));
         }
         let (response, answered) = oneshot::channel();
-        // If the connection has ended, the line is dropped, and the receiver says so.
+        // If the connection has ended, the line is dropped, and `answered` returns an error.
         _ = self.lines.send(WaitingLine { reference, bytes, response });
         match answered.await {
             Ok(Response::Error(error)) => Err(error),

@@ -9,7 +9,7 @@ use crate::types::rejection::Rejection;
 #[error("{text}")]
 #[non_exhaustive]
 pub struct SendError {
-    /// What a program can act on.
+    /// The kind of error, for programs to act on.
     pub kind: ErrorKind,
     /// A sentence for people.
     pub text: String,
@@ -22,13 +22,13 @@ pub struct SendError {
 pub enum ErrorKind {
     /// The child may not use this mailbox, or its secret is wrong. Nothing was sent.
     Forbidden,
-    /// The mailbox has no room. Nothing was sent.
+    /// The mailbox is full. Nothing was sent.
     Full,
     /// No reply will come, for example because the message is a dead letter.
     Dead,
     /// No reply came in time. The message stays in the mailbox.
     Timeout,
-    /// An attempt has failed, and the sender has asked to hear of that. The message is still retried.
+    /// An attempt has failed, and the sender has set `fail_fast`. The message is still retried.
     AttemptFailed,
     /// The node or the leader was not reached. The message may or may not have been sent.
     Unavailable,

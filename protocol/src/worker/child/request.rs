@@ -25,7 +25,7 @@ pub enum Request {
         to: Path,
         /// The messages.
         messages: Vec<NewMessage>,
-        /// When they are due. `None` enqueues them at once.
+        /// When the messages are due. `None` enqueues them at once.
         when: Option<SendTime>,
     },
     /// Sends a message and waits for its reply.
@@ -34,7 +34,7 @@ pub enum Request {
         to: Path,
         /// The message.
         message: NewMessage,
-        /// How to wait.
+        /// How the sender waits for the reply.
         options: AskOptions,
     },
 }
@@ -43,9 +43,9 @@ pub enum Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AskOptions {
-    /// How long it waits.
+    /// How long the sender waits.
     pub timeout: Duration,
-    /// Whether it gives up as soon as an attempt fails.
+    /// Whether the sender gives up as soon as an attempt fails.
     pub fail_fast: bool,
 }
 
@@ -118,7 +118,7 @@ struct MessageFields {
     expires_ms: Option<u64>,
 }
 
-/// Only the number of a line.
+/// Only the field `ref` of a line.
 #[derive(Deserialize)]
 struct ReferenceField {
     #[serde(rename = "ref")]
@@ -132,10 +132,8 @@ struct MessageCount {
 }
 
 impl Request {
-    /// The line of this request, with its end. The response repeats `reference`.
-    ///
-    /// # Errors
-    /// The key or the expiry of a message is not valid.
+    /// The line of this request, with its line end. The response repeats `reference`. Fails if a key or an expiry is
+    /// invalid.
     pub fn into_line(self, reference: u64) -> Result<Vec<u8>, SendError> {
         let empty = |op, to: Path| RequestLine {
             op,
@@ -167,10 +165,7 @@ impl Request {
         Ok(bytes)
     }
 
-    /// Reads a line, and returns its `ref` and its request.
-    ///
-    /// # Errors
-    /// What is wrong with the line, and its `ref` if that can be read.
+    /// Reads a line, and returns its `ref` and its request. An error comes with the `ref` too, if that can be read.
     pub fn parse(line: &[u8]) -> Result<(u64, Self), (Option<u64>, SendError)> {
         let line = without_bom(line);
         Self::parse_whole(line)

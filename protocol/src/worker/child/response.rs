@@ -12,7 +12,7 @@ pub enum Response {
     Sent(Accepted),
     /// The message is done.
     Reply {
-        /// Its id.
+        /// The id of the message.
         id: String,
         /// The reply, if the worker gave one.
         reply: Option<Payload>,
@@ -27,9 +27,10 @@ pub enum Response {
 pub struct Accepted {
     /// The id of each message, in order.
     pub ids: Vec<String>,
-    /// How many were known by their ids already, and were not sent again.
+    /// The number of messages whose ids the mailbox already knew. They were not sent again.
     pub duplicates: u64,
-    /// The states of those. All counts are zero if the node cannot tell them from the duplicates of other requests.
+    /// The states of those duplicates. All counts are zero if the node cannot tell them from the duplicates of other
+    /// requests.
     pub known_as: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
     pub due: Option<u64>,
@@ -76,7 +77,8 @@ struct KnownFields {
 }
 
 impl Response {
-    /// Appends its line, with its end. An error without a `reference` is about the whole connection.
+    /// Appends the line of this response, with its line end. An error without a `reference` is about the whole
+    /// connection.
     pub fn write(self, reference: Option<u64>, to: &mut Vec<u8>) {
         let line = match self {
             Self::Sent(Accepted { ids, duplicates, known_as, due }) => {
@@ -95,9 +97,6 @@ impl Response {
     }
 
     /// Reads a line, and returns its `ref` and its response.
-    ///
-    /// # Errors
-    /// Why the line is no response.
     pub fn parse(line: &[u8]) -> Result<(Option<u64>, Self), String> {
         Ok(match serde_json::from_slice(line).map_err(|error| error.to_string())? {
             ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms } => {

@@ -5,7 +5,7 @@ use crate::types::ids::Path;
 use crate::types::spec::{MIN_STOP_AFTER, OnDisconnect, ProcessSpec, Shutdown};
 
 impl Check {
-    /// Refusals are replicated state, so this mistake must stay the first one of a worker.
+    /// Refusals are replicated state, so this check must stay the first one for a worker.
     pub(super) fn worker_on_disconnect(&mut self, at: &Path, choice: OnDisconnect) {
         if choice.outlives_lease() {
             let what = format!(

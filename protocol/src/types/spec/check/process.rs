@@ -156,7 +156,8 @@ impl Check {
     }
 }
 
-/// Whether a relative path would climb out of the folder that it begins in. What an absolute one means is the writer's affair.
+/// Whether a relative path contains `..`, and so may leave the folder in which it begins. Absolute paths are not
+/// restricted.
 fn leaves_its_folder(cwd: &str) -> bool {
     !cwd.starts_with('/') && cwd.split('/').any(|part| part == "..")
 }

@@ -10,7 +10,7 @@ pub(super) fn warning(command: &Command) -> Option<String> {
     of_shell_text(&command.to_string())
 }
 
-/// The same for a file, if its name or its first line says that it is a shell script. Comments do not count.
+/// Works like [`warning`] for a file whose name or first line shows that it is a shell script. Comments do not count.
 #[cfg(feature = "spec-files")]
 pub(crate) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
     let text = str::from_utf8(content).ok()?;
