@@ -11,7 +11,9 @@
 
 pub mod addresses;
 pub(crate) mod backup;
+mod batching;
 pub mod certs;
+mod deadlines;
 mod error;
 pub mod frames;
 pub mod identity;
@@ -20,12 +22,10 @@ pub mod node_file;
 mod numbering;
 pub(crate) mod page;
 mod pages;
-mod patience;
 mod producer;
 pub mod quic;
 pub(crate) mod replace;
 pub mod tls;
-mod together;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -35,15 +35,15 @@ use quinn::{Connection, Endpoint};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use self::batching::WriteBatcher;
+use self::deadlines::Deadlines;
 pub use self::error::ClientError;
 use self::frames::FrameError;
 use self::identity::{Identity, any_node};
 pub use self::items::Items;
 use self::numbering::Numbering;
-use self::patience::Patience;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
-use self::together::WriteBatcher;
 use crate::types::added;
 use crate::types::ids::{ClientId, NodeName};
 use crate::types::message::{Answer, Call, Change, Channel, Reply, better};
@@ -56,14 +56,14 @@ pub struct Client {
     endpoints: Vec<String>,
     dial_limit: Duration,
     socket: OnceLock<Endpoint>,
-    kept: Mutex<Kept>,
+    current: Mutex<CurrentConnection>,
     numbering: Numbering,
-    outbox: WriteBatcher,
+    batcher: WriteBatcher,
 }
 
 /// The connection in use, and the index of the endpoint to dial first if there is none.
 #[derive(Debug, Default)]
-struct Kept {
+struct CurrentConnection {
     first: usize,
     connection: Option<(usize, Connection)>,
 }
@@ -98,9 +98,9 @@ impl Client {
             endpoints,
             dial_limit: Tuning::client().dial,
             socket: OnceLock::new(),
-            kept: Mutex::default(),
+            current: Mutex::default(),
             numbering: Numbering::new(ClientId(random()?)),
-            outbox: WriteBatcher::default(),
+            batcher: WriteBatcher::default(),
         })
     }
 
@@ -130,14 +130,14 @@ impl Client {
 
     /// The endpoint in use; `None` before the first answer and after its connection was lost.
     pub fn endpoint(&self) -> Option<String> {
-        let kept = lock(&self.kept);
-        kept.connection.as_ref().map(|(index, _)| self.endpoints[*index].clone())
+        let current = lock(&self.current);
+        current.connection.as_ref().map(|(index, _)| self.endpoints[*index].clone())
     }
 
     /// The endpoint in use. Without a connection, this is the endpoint that will be dialled first.
     pub fn next_endpoint(&self) -> &str {
-        let kept = lock(&self.kept);
-        &self.endpoints[kept.connection.as_ref().map_or(kept.first, |(index, _)| *index)]
+        let current = lock(&self.current);
+        &self.endpoints[current.connection.as_ref().map_or(current.first, |(index, _)| *index)]
     }
 
     /// Connects to a node, unless the client has a connection. Calls that begin together would otherwise dial once each.
@@ -159,7 +159,7 @@ impl Client {
     /// Works like [`Self::call`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all.
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
-        let patience = Patience { until, latest: until + at_most.saturating_sub(limit) };
+        let deadlines = Deadlines { until, latest: until + at_most.saturating_sub(limit) };
         let may_repeat = matches!(
             call,
             Call::Read { .. }
@@ -174,23 +174,23 @@ impl Client {
         let (mut asked, mut best) = (BTreeSet::new(), None);
         let mut is_unknown = false;
         while tried.is_empty() || (tried.len() <= self.endpoints.len() && Instant::now() < until) {
-            let failure = match self.attempt(&call, patience, &asked).await {
+            let failure = match self.attempt(&call, deadlines, &asked).await {
                 Ok((index, answer)) if call.may_be_answered_better(&answer) => {
                     asked.insert(index);
                     best = Some(match best {
                         Some(before) => better(before, answer),
                         None => answer,
                     });
-                    if asked.len() == self.endpoints.len() || begun.elapsed() >= SECOND_OPINIONS {
+                    if asked.len() == self.endpoints.len() || begun.elapsed() >= ASK_OTHERS_LIMIT {
                         break;
                     }
-                    self.look_elsewhere();
+                    self.switch_endpoint();
                     continue;
                 }
                 Ok((index, busy @ Err(Rejection::Busy { .. }))) => {
                     asked.insert(index);
                     best = best.filter(Answer::is_ok).or(Some(busy));
-                    self.look_elsewhere();
+                    self.switch_endpoint();
                     if asked.len() == self.endpoints.len() || begun.elapsed() >= ELSEWHERE_IF_BUSY {
                         break;
                     }
@@ -251,7 +251,7 @@ impl Client {
         let mut may_be_applied = false;
         loop {
             let asked = Instant::now();
-            let each = Patience { until: until.min(asked + ATTEMPT), latest };
+            let each = Deadlines { until: until.min(asked + ATTEMPT), latest };
             let failure = match self.attempt_write(&call, each).await {
                 Ok(Err(Rejection::Unknown)) => {
                     may_be_applied = true;
@@ -269,7 +269,7 @@ impl Client {
                 Ok(Err(busy @ Rejection::Busy { .. })) => busy.into(),
                 Ok(answer) => {
                     let reply = answer?;
-                    numbered.is_known();
+                    numbered.mark_known();
                     return Ok(reply);
                 }
                 Err(AttemptFailure::Protocol { endpoint, why }) => return Err(ClientError::Protocol { endpoint, why }),
@@ -288,7 +288,7 @@ impl Client {
             }
             // All nodes pass changes on to the same leader, so another node is no help if this one is busy.
             if !matches!(failure, ClientError::Refused(Rejection::Busy { .. })) {
-                self.look_elsewhere();
+                self.switch_endpoint();
             }
             sleep(PAUSE).await;
         }
@@ -319,7 +319,7 @@ impl Client {
                 Ok(Err(lost)) => tried.push((endpoint, lost.to_string())),
                 Err(_) => tried.push((endpoint, DialError::Silent(self.dial_limit).to_string())),
             }
-            self.look_elsewhere();
+            self.switch_endpoint();
         }
         Err(ClientError::Unreachable { tried })
     }
@@ -327,14 +327,14 @@ impl Client {
     /// Closes the connection, and waits at most 50 ms until the close packet is sent. Call this before the process
     /// ends.
     pub async fn close(&self) {
-        let open = lock(&self.kept).connection.take().filter(|(_, connection)| connection.close_reason().is_none());
+        let open = lock(&self.current).connection.take().filter(|(_, connection)| connection.close_reason().is_none());
         let Some(endpoint) = self.socket.get() else { return };
         let sent = |connection: &Connection| connection.stats().udp_tx.datagrams;
         let before = open.map(|(_, connection)| (sent(&connection), connection));
         endpoint.close((CloseCode::Done as u32).into(), b"done");
         // This waits only for the close packet. The endpoint would not be idle until three round-trip timeouts later.
         let Some((before, connection)) = before else { return };
-        let end = Instant::now() + GOODBYE;
+        let end = Instant::now() + CLOSE_LIMIT;
         tokio::task::yield_now().await;
         while sent(&connection) == before && Instant::now() < end {
             sleep(Duration::from_millis(1)).await;
@@ -345,15 +345,15 @@ impl Client {
     async fn attempt(
         &self,
         call: &Call,
-        patience: Patience,
+        deadlines: Deadlines,
         asked: &BTreeSet<usize>,
     ) -> Result<(usize, Answer), AttemptFailure> {
-        let (index, connection) = self.connection_for(call, patience.until, asked).await?;
+        let (index, connection) = self.connection_for(call, deadlines.until, asked).await?;
         if let Some(refusal) = too_old(&connection, call) {
             return Ok((index, Err(refusal)));
         }
         let endpoint = self.endpoints[index].clone();
-        let answered = patience.wait(&connection, call, async {
+        let answered = deadlines.wait(&connection, call, async {
             let mut reader = frames::ask(&connection, Channel::Client, call).await?;
             reader.expect_answer::<Answer>().await
         });
@@ -366,15 +366,15 @@ impl Client {
             }
             None => AttemptFailure::Late { endpoint },
         };
-        self.look_elsewhere();
+        self.switch_endpoint();
         Err(failure)
     }
 
     /// Lets the next attempt begin with the endpoint after the one in use.
-    fn look_elsewhere(&self) {
-        let mut kept = lock(&self.kept);
-        if let Some((index, _)) = kept.connection.take() {
-            kept.first = (index + 1) % self.endpoints.len();
+    fn switch_endpoint(&self) {
+        let mut current = lock(&self.current);
+        if let Some((index, _)) = current.connection.take() {
+            current.first = (index + 1) % self.endpoints.len();
         }
     }
 
@@ -397,19 +397,19 @@ impl Client {
 
     async fn connection(&self, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Connection), AttemptFailure> {
         let first = {
-            let kept = lock(&self.kept);
-            if let Some((index, connection)) = &kept.connection
+            let current = lock(&self.current);
+            if let Some((index, connection)) = &current.connection
                 && connection.close_reason().is_none()
                 && !asked.contains(index)
             {
                 return Ok((*index, connection.clone()));
             }
-            kept.first
+            current.first
         };
         // A caller that already has one answer waits less for a second one.
         let limit = if asked.is_empty() { self.dial_limit } else { self.dial_limit.min(SECOND_DIAL) };
         let (index, connection) = Box::pin(self.race(first, until.min(Instant::now() + limit), asked)).await?;
-        lock(&self.kept).connection = Some((index, connection.clone()));
+        lock(&self.current).connection = Some((index, connection.clone()));
         Ok((index, connection))
     }
 
@@ -494,7 +494,7 @@ const STAGGER: Duration = Duration::from_millis(150);
 /// The time to handle the packets that have already arrived.
 const READ_ANSWERS: Duration = Duration::from_millis(2);
 /// If a node has found no leader, the client asks other nodes until this time has passed.
-const SECOND_OPINIONS: Duration = Duration::from_secs(5);
+const ASK_OTHERS_LIMIT: Duration = Duration::from_secs(5);
 /// If a node says within this time that it is busy, the client asks the next one.
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
 /// The time limit for a dial if another endpoint has already given a poor answer.
@@ -504,7 +504,7 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 /// The pause between two attempts of a change. An election takes a few hundred milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest wait for the close packet to be sent. It usually leaves within a millisecond.
-const GOODBYE: Duration = Duration::from_millis(50);
+const CLOSE_LIMIT: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ mod outcome;
 mod repair;
 mod testing;
 mod typed;
-mod words;
+mod wire;
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub use lines::{Line, Lines};
 pub use outcome::{Failure, Reply};
 pub use testing::{TestMessage, TestOutcome};
 pub use typed::{Incoming, Outgoing, serve};
-pub use words::{Delivery, FromWorker, Message, MessageDetails, ToWorker};
+pub use wire::{Delivery, FromWorker, Message, MessageDetails, ToWorker};
 
 use crate::types::mail::MAX_PAYLOAD;
 use crate::types::mail::effects::{MAX_EFFECTS, MAX_STATE};

@@ -185,7 +185,7 @@ impl Authority {
     pub fn issue(&self, name: &NodeName, role: Role, folder: &Path) -> Result<Issued, CertsError> {
         check_label(name.as_str())?;
         let holder = PeerName { name: name.clone(), role, cluster: self.cluster.clone() };
-        if self.is_there(&holder, folder)? {
+        if self.has_valid_certificate(&holder, folder)? {
             return Ok(Issued::AlreadyThere);
         }
         self.make(&holder, folder)?;
@@ -246,9 +246,9 @@ impl Authority {
         let key = new_key()?;
         let certificate = certificate_params(holder, self.validity)?.signed_by(&key, &self.issuer)?;
         create_folder(folder)?;
-        write_aside(&folder.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
-        write_aside(&folder.join(CERTIFICATE_FILE), &certificate.pem(), 0o644)?;
-        write_aside(&folder.join(CA_FILE), &self.pem, 0o644)
+        write_atomically(&folder.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
+        write_atomically(&folder.join(CERTIFICATE_FILE), &certificate.pem(), 0o644)?;
+        write_atomically(&folder.join(CA_FILE), &self.pem, 0o644)
     }
 
     fn create(folder: &Path, cluster: &str) -> Result<Self, CertsError> {
@@ -258,8 +258,8 @@ impl Authority {
         create_folder(folder)?;
         // The key is written first. After a crash, the next run then names the missing file, and nothing has been
         // signed yet.
-        write_aside(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
-        write_aside(&folder.join(CA_FILE), &certificate.pem(), 0o644)?;
+        write_atomically(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
+        write_atomically(&folder.join(CA_FILE), &certificate.pem(), 0o644)?;
         let (der, pem) = (certificate.der().clone(), certificate.pem());
         let (cluster, validity) = (cluster.to_owned(), CERTIFICATE_VALIDITY);
         Ok(Self { cluster, certificate: der, pem, issuer: Issuer::new(params, key), validity })
@@ -285,7 +285,7 @@ impl Authority {
         Ok(Self { cluster, certificate, pem: text(file, "certificate")?, issuer, validity })
     }
 
-    fn is_there(&self, holder: &PeerName, folder: &Path) -> Result<bool, CertsError> {
+    fn has_valid_certificate(&self, holder: &PeerName, folder: &Path) -> Result<bool, CertsError> {
         match identity::read_certificate(&folder.join(CA_FILE)) {
             Ok(authority) if authority != self.certificate => {
                 return Err(CertsError::OtherAuthority(folder.to_owned()));
@@ -396,7 +396,7 @@ fn create_folder(folder: &Path) -> Result<(), CertsError> {
 
 /// Replaces a file atomically, so that a reader or a crash never finds half of it. `mode` is for a new file. An
 /// existing file keeps its owner and permissions, so that the same users can still read it.
-fn write_aside(file: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
+fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
     let replacement = FileReplacement::of(file).through(file.with_extension("new")).keeping_access(mode);
     replacement.write(text.as_bytes()).map_err(|source| CertsError::Unwritable { file: file.to_owned(), source })
 }

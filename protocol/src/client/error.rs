@@ -48,7 +48,7 @@ pub enum ClientError {
 /// If every endpoint answered but the certificates did not match, the advice is about the identity instead of the
 /// endpoints.
 fn advice(tried: &[(String, String)]) -> &'static str {
-    if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_of_certificates(why)) {
+    if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_certificate_mismatch(why)) {
         "use a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its \
          context with --context or PANDO_CONTEXT"
     } else {

@@ -16,7 +16,7 @@ use crate::types::ids::ClientId;
 use crate::types::message::{Change, Write};
 
 /// A client that was idle for this long takes a new id. The cluster forgets a client after ten minutes of cluster time.
-const SILENCE: Duration = Duration::from_secs(300);
+const MAX_IDLE: Duration = Duration::from_secs(300);
 
 /// Assigns sequence numbers to the changes of a client.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Numbering(Mutex<Numbers>);
 #[derive(Debug)]
 struct Numbers {
     id: ClientId,
-    standing: Standing,
+    status: IdStatus,
     last: u64,
     unanswered: BTreeSet<u64>,
     used: Instant,
@@ -33,11 +33,11 @@ struct Numbers {
 
 /// Whether the cluster knows the client id.
 #[derive(Debug)]
-enum Standing {
+enum IdStatus {
     /// The cluster has not confirmed any change with this id.
     New,
     /// The first change is in progress. The channel closes when it ends.
-    Introduced(watch::Receiver<()>),
+    Registering(watch::Receiver<()>),
     /// The cluster knows the id.
     Known,
 }
@@ -57,8 +57,8 @@ pub(super) struct Numbered<'n> {
 impl Numbering {
     /// Begins with this id.
     pub(super) fn new(id: ClientId) -> Self {
-        let (standing, unanswered) = (Standing::New, BTreeSet::new());
-        Self(Mutex::new(Numbers { id, standing, last: 0, unanswered, used: Instant::now() }))
+        let (status, unanswered) = (IdStatus::New, BTreeSet::new());
+        Self(Mutex::new(Numbers { id, status, last: 0, unanswered, used: Instant::now() }))
     }
 
     /// The next sequence number. This waits while the first change is in progress. `draw` returns a new id if one is
@@ -77,20 +77,20 @@ impl Numbering {
     /// The next sequence number, or the channel to wait on while the first change is in progress.
     fn begin(&self, draw: impl Fn() -> Result<u128, ClientError>) -> Result<Numbered<'_>, watch::Receiver<()>> {
         let mut numbers = self.lock();
-        if let Standing::Introduced(first) = &numbers.standing {
+        if let IdStatus::Registering(first) = &numbers.status {
             return Err(first.clone());
         }
-        let is_silent = numbers.unanswered.is_empty() && numbers.used.elapsed() >= SILENCE;
-        if (is_silent || matches!(numbers.standing, Standing::New))
+        let is_idle = numbers.unanswered.is_empty() && numbers.used.elapsed() >= MAX_IDLE;
+        if (is_idle || matches!(numbers.status, IdStatus::New))
             && numbers.last > 0
             && let Ok(id) = draw()
         {
-            (numbers.id, numbers.standing, numbers.last) = (ClientId(id), Standing::New, 0);
+            (numbers.id, numbers.status, numbers.last) = (ClientId(id), IdStatus::New, 0);
             numbers.unanswered.clear();
         }
-        let first = matches!(numbers.standing, Standing::New).then(|| {
+        let first = matches!(numbers.status, IdStatus::New).then(|| {
             let (first, waiting) = watch::channel(());
-            numbers.standing = Standing::Introduced(waiting);
+            numbers.status = IdStatus::Registering(waiting);
             first
         });
         numbers.last += 1;
@@ -114,7 +114,7 @@ impl Numbered<'_> {
     }
 
     /// Records that the change was applied, so the cluster knows the client.
-    pub(super) fn is_known(&mut self) {
+    pub(super) fn mark_known(&mut self) {
         self.is_known = true;
     }
 }
@@ -126,7 +126,7 @@ impl Drop for Numbered<'_> {
             numbers.unanswered.remove(&self.sequence);
             numbers.used = Instant::now();
             if self.first.is_some() {
-                numbers.standing = if self.is_known { Standing::Known } else { Standing::New };
+                numbers.status = if self.is_known { IdStatus::Known } else { IdStatus::New };
             }
         }
     }
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(numbers(&first), (7, 1, 1));
         let second = tokio::time::timeout(Duration::from_secs(60), numbering.next(none)).await;
         assert!(second.is_err(), "it would overtake the first");
-        first.is_known();
+        first.mark_known();
         let (second, ()) = tokio::join!(numbering.next(none), async { drop(first) });
         let third = numbering.next(none).await;
         assert_eq!((numbers(&second), numbers(&third)), ((7, 2, 2), (7, 3, 2)));
@@ -165,13 +165,13 @@ mod tests {
         drop(numbering.next(draw).await);
         let mut again = numbering.next(draw).await;
         assert_eq!(numbers(&again), (10, 1, 1), "the first one found no leader");
-        again.is_known();
+        again.mark_known();
         drop(again);
         let slow = numbering.next(draw).await;
-        tokio::time::advance(SILENCE).await;
+        tokio::time::advance(MAX_IDLE).await;
         assert_eq!(numbers(&numbering.next(draw).await), (10, 3, 2), "one is under way");
         drop(slow);
-        tokio::time::advance(SILENCE).await;
+        tokio::time::advance(MAX_IDLE).await;
         assert_eq!(numbers(&numbering.next(draw).await), (11, 1, 1));
     }
 }

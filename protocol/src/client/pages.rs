@@ -50,9 +50,9 @@ impl Client {
             };
             let read = read(&connection, request).await;
             // Another request may have found a better node already.
-            let is_in_use = lock(&self.kept).connection.as_ref().is_some_and(|(kept, _)| *kept == index);
+            let is_in_use = lock(&self.current).connection.as_ref().is_some_and(|(current, _)| *current == index);
             if is_in_use && !matches!(read, Ok((PageReceipt::Current, _))) {
-                self.look_elsewhere();
+                self.switch_endpoint();
             }
             match read {
                 Ok((_, response)) => return Ok((connection, response)),

@@ -79,9 +79,9 @@ impl Pending {
 async fn run(client: Arc<Client>, to: Path, limit: Duration, mut queue: mpsc::Receiver<Waiting>) {
     let (mut waiting, mut is_open) = (Vec::new(), true);
     while is_open || !waiting.is_empty() {
-        let room = MAX_BATCH.saturating_sub(waiting.len());
+        let capacity = MAX_BATCH.saturating_sub(waiting.len());
         if waiting.is_empty() {
-            is_open = queue.recv_many(&mut waiting, room).await > 0;
+            is_open = queue.recv_many(&mut waiting, capacity).await > 0;
         }
         while waiting.len() < MAX_BATCH
             && let Ok(more) = queue.try_recv()

@@ -130,7 +130,7 @@ pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Re
         identity,
         socket(address)?,
         Some(server_config(PacketSearch::Full, identity, tuning)),
-        recognised(identity),
+        resetting_config(identity),
         tuning,
     )
 }
@@ -206,7 +206,7 @@ fn server_config(search: PacketSearch, identity: &Identity, tuning: &Tuning) -> 
 /// The configuration of an endpoint that recognizes connections to an earlier process with the same key, and resets
 /// them at their first packet (RFC 9000, section 10.3). Otherwise a peer would keep such a connection until its idle
 /// timeout, and a new leader could not reach a node that has just restarted.
-fn recognised(identity: &Identity) -> EndpointConfig {
+fn resetting_config(identity: &Identity) -> EndpointConfig {
     let resets = hmac::Key::new(hmac::HMAC_SHA256, &identity.derive("pando: QUIC stateless resets"));
     let [a, b, c, d, e, f, g, h, ..] = identity.derive("pando: QUIC connection ids");
     let ids = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
@@ -341,7 +341,7 @@ const REFUSED: &str = "the other side refuses the certificate shown";
 ///
 /// The released `ClientError::Unreachable` holds only these texts, so no typed value can travel with them. They come from
 /// this process and from the same two constants, so a new wording cannot break the comparison. It only chooses advice.
-pub(super) fn is_of_certificates(described: &str) -> bool {
+pub(super) fn is_certificate_mismatch(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(REFUSED)
 }
 

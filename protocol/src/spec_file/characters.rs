@@ -18,7 +18,7 @@ pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMista
     }
     for finding in findings.iter_mut().take(EXAMINED) {
         let start = text[..text.floor_char_boundary(finding.span.start)].rfind('\n').map_or(0, |end| end + 1);
-        let Some((at, c)) = stray(&text[start..]) else { continue };
+        let Some((at, c)) = first_pasted_character(&text[start..]) else { continue };
         let what = if is_invisible(c) {
             format!("found {}: delete it, or replace it with a plain space", describe(c))
         } else {
@@ -30,7 +30,7 @@ pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMista
 }
 
 /// The first such character in the first line of `text` that is outside of strings and comments.
-fn stray(text: &str) -> Option<(usize, char)> {
+fn first_pasted_character(text: &str) -> Option<(usize, char)> {
     let mut quote = None;
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {

@@ -20,7 +20,7 @@ use crate::types::spec::{Pool, Work};
 
 /// The write permissions of group and others are dropped, because they depend on the umask of the user who applies the
 /// spec.
-const KEPT_MODE: u32 = 0o755;
+const MODE_MASK: u32 = 0o755;
 const NO_PACKAGES: &str = "only `pando apply` can send that";
 
 /// The files that were read for one spec.
@@ -38,12 +38,12 @@ pub(super) struct FileSources {
 }
 
 /// The single files and the package that one entry of `files` expands to.
-pub(super) struct Shipment {
+pub(super) struct ResolvedEntry {
     pub files: Vec<ChildFile>,
     pub package: Option<Package>,
 }
 
-impl From<Package> for Shipment {
+impl From<Package> for ResolvedEntry {
     fn from(package: Package) -> Self {
         Self { files: Vec::new(), package: Some(package) }
     }
@@ -51,7 +51,7 @@ impl From<Package> for Shipment {
 
 impl FileSources {
     /// Reads a file, or all below a folder. `to` is empty for the child's own folder. The child has `earlier` files already.
-    pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<Shipment, String> {
+    pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
         if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
             let files = self.read_one_by_one(to, &entries, keys)?;
@@ -62,7 +62,7 @@ impl FileSources {
             }
             let pieces = (!entries.is_empty()).then(|| self.pack(from, Some(entries))).transpose()?;
             let package = pieces.map(|pieces| Package::new(to.into(), PackageKind::Files, pieces));
-            return Ok(Shipment { files, package });
+            return Ok(ResolvedEntry { files, package });
         }
         if let Some(expected) = keys.sha256 {
             ensure_checksum(from, expected)?;
@@ -140,7 +140,7 @@ impl FileSources {
             if keys.sha256.is_some_and(|expected| expected != checksum) {
                 return Err(format!("{to:?} has the checksum {checksum}: correct sha256, or remove it"));
             }
-            files.push(ChildFile { to, checksum, mode: keys.mode.unwrap_or(mode & KEPT_MODE), url: None });
+            files.push(ChildFile { to, checksum, mode: keys.mode.unwrap_or(mode & MODE_MASK), url: None });
         }
         Ok(files)
     }

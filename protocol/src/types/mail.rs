@@ -339,13 +339,13 @@ pub struct Settlement {
 impl Settlement {
     /// An upper bound of the bytes that the settlement takes in a queue or on the network.
     pub fn weight(&self) -> usize {
-        let said = match &self.word {
+        let content = match &self.word {
             Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
             Word::DoneWith(effects) => effects.weight(),
             Word::Failed { error } | Word::Rejected { error } | Word::RetryAfter { error, .. } => error.len(),
             Word::Returned | Word::Untouched => 0,
         };
-        SETTLEMENT_OVERHEAD + said
+        SETTLEMENT_OVERHEAD + content
     }
 }
 

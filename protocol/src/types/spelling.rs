@@ -12,7 +12,7 @@ pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> O
 }
 
 /// Whether at most one letter is wrong, missing, added or swapped. Case does not count.
-pub(crate) fn is_one_slip_from(word: &str, known: &str) -> bool {
+pub(crate) fn is_one_typo_from(word: &str, known: &str) -> bool {
     word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1
 }
 
@@ -20,7 +20,7 @@ pub(crate) fn is_one_slip_from(word: &str, known: &str) -> bool {
 /// with words of two or three letters.
 fn likeness(word: &str, candidate: &str) -> f64 {
     let likeness = strsim::jaro_winkler(word, candidate);
-    if is_one_slip_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
+    if is_one_typo_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
 }
 
 /// The least similarity at which a word is suggested.

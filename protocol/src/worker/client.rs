@@ -95,9 +95,9 @@ pub struct Worker {
     lines: Lines,
     waiting: VecDeque<Delivery>,
     /// The ids of the started messages. The node accepts progress reports only for these.
-    working_on: HashSet<String>,
+    in_progress: HashSet<String>,
     /// The outgoing lines. The bytes from `written` on are not written yet.
-    said: Vec<u8>,
+    output: Vec<u8>,
     written: usize,
     starts: bool,
     prefetch: Option<u32>,
@@ -124,8 +124,8 @@ impl Worker {
             stream,
             lines: Lines::of(MAX_LINE_TO_WORKER),
             waiting: VecDeque::new(),
-            working_on: HashSet::new(),
-            said: Vec::new(),
+            in_progress: HashSet::new(),
+            output: Vec::new(),
             written: 0,
             starts: false,
             prefetch: None,
@@ -198,11 +198,11 @@ impl Worker {
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|source| WorkerError::Io { what: "hear from", source })?;
         let mut working = FuturesUnordered::new();
-        self.say_ready(u32::try_from(self.concurrency).ok());
+        self.send_ready(u32::try_from(self.concurrency).ok());
         loop {
             let mut begun = Vec::new();
             while working.len() + begun.len() < self.concurrency
-                && let Some(delivery) = self.take_up()
+                && let Some(delivery) = self.next_delivery()
             {
                 if self.starts {
                     self.started(&delivery.message.id);
@@ -227,9 +227,9 @@ impl Worker {
                         self.settle(&id, outcome);
                     }
                 }
-                Some(id) = self.progress.1.recv() => self.goes_on(id),
-                () = heard(&mut terminated), if !self.is_over => self.give_back(),
-                read = read(&self.stream, &mut self.lines), if !self.is_over => self.take(read)?,
+                Some(id) = self.progress.1.recv() => self.send_progress(id),
+                () = received(&mut terminated), if !self.is_over => self.stop_and_return_waiting(),
+                read = read(&self.stream, &mut self.lines), if !self.is_over => self.handle_read(read)?,
             }
         }
     }
@@ -237,9 +237,9 @@ impl Worker {
     /// The next message. Returns `None` if the node sends `stop` or is gone. After a `stop`, the messages that were
     /// received but not taken go back to the node.
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
-        self.say_ready(None);
+        self.send_ready(None);
         loop {
-            if let Some(delivery) = self.take_up() {
+            if let Some(delivery) = self.next_delivery() {
                 return Ok(Some(delivery.message));
             }
             self.flush().await?;
@@ -247,15 +247,15 @@ impl Worker {
                 return Ok(None);
             }
             let read = read(&self.stream, &mut self.lines).await;
-            self.take(read)?;
+            self.handle_read(read)?;
         }
     }
 
     /// Reports that the worker starts this message. Call [`Self::flush`] before you handle it, so that the node can
     /// blame the right message after a crash.
     pub fn started(&mut self, id: &str) {
-        self.working_on.insert(id.to_owned());
-        self.say(&FromWorker::Started { id: id.to_owned() });
+        self.in_progress.insert(id.to_owned());
+        self.send(&FromWorker::Started { id: id.to_owned() });
     }
 
     /// Reports that the message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the
@@ -272,8 +272,8 @@ impl Worker {
             }
             FromWorker::DoneWith { id: id.to_owned(), effects: Box::new(Effects { reply, ..effects }) }
         };
-        self.leaves_off(id);
-        self.say(&done);
+        self.end_progress(id);
+        self.send(&done);
     }
 
     /// Refuses effects that the node would ignore, or whose line might be too long for it.
@@ -290,11 +290,11 @@ impl Worker {
             if *consequence == Consequence::Quit {
                 self.returned(id);
             }
-            return self.give_back();
+            return self.stop_and_return_waiting();
         }
-        self.leaves_off(id);
+        self.end_progress(id);
         let (id, error) = (id.to_owned(), error[..error.floor_char_boundary(MAX_FAILURE)].to_owned());
-        self.say(&match *consequence {
+        self.send(&match *consequence {
             Consequence::RetryAfter(after) => FromWorker::RetryAfter { id, error, after },
             other => FromWorker::Failed { id, error, retry: other == Consequence::Retry },
         });
@@ -302,60 +302,60 @@ impl Worker {
 
     /// Returns a message that the worker has not worked on. Another worker gets it.
     pub fn returned(&mut self, id: &str) {
-        self.leaves_off(id);
-        self.say(&FromWorker::Returned { ids: vec![id.to_owned()] });
+        self.end_progress(id);
+        self.send(&FromWorker::Returned { ids: vec![id.to_owned()] });
     }
 
     /// Writes all buffered lines to the node. [`Self::next`] does so before it waits.
     pub async fn flush(&mut self) -> Result<(), WorkerError> {
-        self.hear_progress();
-        while self.written < self.said.len() {
+        self.forward_progress();
+        while self.written < self.output.len() {
             match self.try_write().await {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(source) => return Err(WorkerError::Io { what: "speak to", source }),
             }
         }
-        self.said.clear();
+        self.output.clear();
         self.written = 0;
         Ok(())
     }
 
     async fn try_write(&self) -> io::Result<usize> {
         self.stream.writable().await?;
-        self.stream.try_write(&self.said[self.written..])
+        self.stream.try_write(&self.output[self.written..])
     }
 
-    fn say_ready(&mut self, concurrency: Option<u32>) {
+    fn send_ready(&mut self, concurrency: Option<u32>) {
         if !std::mem::replace(&mut self.is_ready, true) {
-            self.say(&FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency });
+            self.send(&FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency });
         }
     }
 
-    fn take_up(&mut self) -> Option<Delivery> {
+    fn next_delivery(&mut self) -> Option<Delivery> {
         let delivery = self.waiting.pop_front()?;
         if !self.starts {
-            self.working_on.insert(delivery.message.id.clone()); // Such a worker starts a message when it receives it.
+            self.in_progress.insert(delivery.message.id.clone()); // Such a worker starts a message when it receives it.
         }
         Some(delivery)
     }
 
     /// Marks a message as no longer in progress. Its pending progress reports go first, because the node counts a
     /// report for a settled message as a protocol error.
-    fn leaves_off(&mut self, id: &str) {
-        self.hear_progress();
-        self.working_on.remove(id);
+    fn end_progress(&mut self, id: &str) {
+        self.forward_progress();
+        self.in_progress.remove(id);
     }
 
-    fn hear_progress(&mut self) {
+    fn forward_progress(&mut self) {
         while let Ok(id) = self.progress.1.try_recv() {
-            self.goes_on(id);
+            self.send_progress(id);
         }
     }
 
-    fn goes_on(&mut self, id: String) {
-        if self.working_on.contains(&id) {
-            self.say(&FromWorker::Progress { id });
+    fn send_progress(&mut self, id: String) {
+        if self.in_progress.contains(&id) {
+            self.send(&FromWorker::Progress { id });
         }
     }
 
@@ -368,26 +368,26 @@ impl Worker {
 
     /// Buffers a line. Without [`Self::flush`] the buffer can grow, but the messages that the node has delivered limit
     /// it.
-    fn say(&mut self, word: &FromWorker) {
-        word.write(&mut self.said);
-        if self.said.len() - self.written >= WRITE_BYTES
-            && let Ok(count) = self.stream.try_write(&self.said[self.written..])
+    fn send(&mut self, line: &FromWorker) {
+        line.write(&mut self.output);
+        if self.output.len() - self.written >= WRITE_BYTES
+            && let Ok(count) = self.stream.try_write(&self.output[self.written..])
         {
             self.written += count;
         }
     }
 
     /// Stops taking messages, and returns the waiting ones to the node.
-    fn give_back(&mut self) {
+    fn stop_and_return_waiting(&mut self) {
         self.is_over = true;
         let ids: Vec<String> = self.waiting.drain(..).map(|delivery| delivery.message.id).collect();
         // The ids are split over several lines, so that no line is too long.
         for ids in ids.chunks(100) {
-            self.say(&FromWorker::Returned { ids: ids.to_vec() });
+            self.send(&FromWorker::Returned { ids: ids.to_vec() });
         }
     }
 
-    fn take(&mut self, read: io::Result<usize>) -> Result<(), WorkerError> {
+    fn handle_read(&mut self, read: io::Result<usize>) -> Result<(), WorkerError> {
         if read.map_err(|source| WorkerError::Io { what: "hear from", source })? == 0 {
             self.is_over = true;
             self.waiting.clear();
@@ -401,7 +401,7 @@ impl Worker {
                 Ok(delivery) => self.waiting.push_back(delivery),
                 Err(ToWorker::Error { error }) => return Err(WorkerError::Refused(error)),
                 Err(_stop) => {
-                    self.give_back();
+                    self.stop_and_return_waiting();
                     return Ok(());
                 }
             }
@@ -436,7 +436,7 @@ async fn read(stream: &UnixStream, lines: &mut Lines) -> io::Result<usize> {
     }
 }
 
-async fn heard(signal: &mut Signal) {
+async fn received(signal: &mut Signal) {
     if signal.recv().await.is_none() {
         std::future::pending::<()>().await;
     }

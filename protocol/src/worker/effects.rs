@@ -10,7 +10,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::words::{bytes, from_json, write_compactly};
+use super::wire::{bytes, from_json, write_compactly};
 use crate::types::input::{path, without_bom};
 use crate::types::mail::effects::{Effects, FollowUp, StateChange};
 use crate::types::mail::{Headers, NewMessage, Payload};

@@ -13,7 +13,7 @@ pub struct Lines {
     /// The offset of the first line that has not been returned yet.
     from: usize,
     /// The offset up to which the buffer has been searched for the end of that line.
-    looked: usize,
+    scanned: usize,
     /// The bytes of an oversized line that were dropped since the last `TooLong`. It is `None` while the line is within
     /// the limit.
     skipped: Option<usize>,
@@ -31,13 +31,13 @@ pub enum Line<'l> {
 impl Lines {
     /// Lines of at most `limit` bytes.
     pub fn of(limit: usize) -> Self {
-        Self { limit, bytes: Vec::new(), from: 0, looked: 0, skipped: None }
+        Self { limit, bytes: Vec::new(), from: 0, scanned: 0, skipped: None }
     }
 
     /// Appends bytes from the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.from);
-        self.looked -= self.from;
+        self.scanned -= self.from;
         self.from = 0;
         if self.bytes.is_empty() && self.bytes.capacity() > IDLE_CAPACITY {
             self.bytes = Vec::new(); // One long line should not cost its length for ever.
@@ -55,11 +55,11 @@ impl Lines {
     /// The next line that is not blank. Returns `None` if more input is needed.
     pub fn next_line(&mut self) -> Option<Line<'_>> {
         loop {
-            let Some(length) = self.bytes[self.looked..].iter().position(|byte| *byte == b'\n') else {
+            let Some(length) = self.bytes[self.scanned..].iter().position(|byte| *byte == b'\n') else {
                 return self.unfinished().then_some(Line::TooLong);
             };
-            let (from, end) = (self.from, self.looked + length);
-            (self.from, self.looked) = (end + 1, end + 1);
+            let (from, end) = (self.from, self.scanned + length);
+            (self.from, self.scanned) = (end + 1, end + 1);
             if self.skipped.take().is_some() {
                 continue;
             }
@@ -75,11 +75,11 @@ impl Lines {
     /// Drops the unfinished line if it is too long. Returns whether it has exceeded the limit once more.
     fn unfinished(&mut self) -> bool {
         let length = self.bytes.len() - self.from;
-        self.looked = self.bytes.len();
+        self.scanned = self.bytes.len();
         if self.skipped.is_none() && length <= self.limit {
             return false;
         }
-        (self.from, self.looked) = (0, 0);
+        (self.from, self.scanned) = (0, 0);
         self.bytes.clear();
         let skipped = self.skipped.unwrap_or_default() + length;
         self.skipped = Some(if skipped > self.limit { 0 } else { skipped });
@@ -113,15 +113,15 @@ mod tests {
     #[test]
     fn a_line_without_end_is_told_of_again_and_again_and_never_kept() {
         let mut lines = Lines::of(1_000);
-        let mut told = 0;
+        let mut reports = 0;
         for _ in 0..1_000 {
             lines.push(&[b'x'; 100]);
             while lines.next_line().is_some() {
-                told += 1;
+                reports += 1;
             }
             assert!(lines.bytes.capacity() <= 4_000);
         }
-        assert!((90..=100).contains(&told), "{told} times for a hundred times the limit");
+        assert!((90..=100).contains(&reports), "{reports} times for a hundred times the limit");
         lines.push(b"\nback\n");
         assert_eq!(lines.next_line(), Some(Line::Whole(b"back")));
     }

@@ -80,9 +80,9 @@ impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Failure {
         let mut cause = error.source();
         while let Some(next) = cause {
             // Some errors have their cause in their own text already.
-            let said = next.to_string();
-            if !text.contains(&said) {
-                text = format!("{text}: {said}");
+            let message = next.to_string();
+            if !text.contains(&message) {
+                text = format!("{text}: {message}");
             }
             cause = next.source();
         }

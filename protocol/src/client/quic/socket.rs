@@ -54,7 +54,7 @@ struct Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { socket: self, watched: None, pause: None })
+        Box::pin(WritePoller { socket: self, watched: None, pause: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -107,7 +107,7 @@ impl AsyncUdpSocket for Socket {
 
 /// Waits until the socket is writable, for one connection.
 #[derive(Debug)]
-struct Room {
+struct WritePoller {
     socket: Arc<Socket>,
     /// A duplicate of the socket that is registered for writability. It exists only while the buffer is full.
     watched: Option<AsyncFd<UdpSocket>>,
@@ -115,7 +115,7 @@ struct Room {
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WritePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.socket.is_full.load(Ordering::SeqCst) {
             if self.watched.is_none() && self.pause.is_none() {
@@ -204,14 +204,14 @@ mod tests {
         let state = UdpSocketState::new((&socket).into()).unwrap();
         let io = watch(socket, Interest::READABLE).unwrap();
         let socket = Arc::new(Socket { state, io, is_full: AtomicBool::new(true) });
-        let mut room = Room { socket: socket.clone(), watched: None, pause: None };
-        timeout(LIMIT, poll_fn(|context| Pin::new(&mut room).poll_writable(context))).await.expect("room").unwrap();
-        assert!(!socket.is_full.load(Ordering::SeqCst) && room.watched.is_none());
+        let mut poller = WritePoller { socket: socket.clone(), watched: None, pause: None };
+        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("room").unwrap();
+        assert!(!socket.is_full.load(Ordering::SeqCst) && poller.watched.is_none());
 
         // This simulates a process that has no file descriptor left for the duplicate.
         socket.is_full.store(true, Ordering::SeqCst);
-        room.pause = Some(Box::pin(sleep(PAUSE)));
-        timeout(LIMIT, poll_fn(|context| Pin::new(&mut room).poll_writable(context))).await.expect("a try").unwrap();
-        assert!(!socket.is_full.load(Ordering::SeqCst) && room.pause.is_none());
+        poller.pause = Some(Box::pin(sleep(PAUSE)));
+        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("a try").unwrap();
+        assert!(!socket.is_full.load(Ordering::SeqCst) && poller.pause.is_none());
     }
 }

@@ -6,7 +6,7 @@ use ::toml::de::Error;
 
 use super::super::document::{MAX_NESTING, TextSpan, found, shortened};
 use super::super::mistake::RawMistake;
-use crate::types::spelling::is_one_slip_from;
+use crate::types::spelling::is_one_typo_from;
 
 /// The most syntax errors that are listed. After a missing bracket, every further line is an error.
 const MOST: usize = 10;
@@ -135,7 +135,7 @@ fn word_around(text: &str, at: usize) -> &str {
 }
 
 fn is_meant_as_boolean(word: &str) -> bool {
-    ["true", "false"].into_iter().any(|boolean| is_one_slip_from(word, boolean))
+    ["true", "false"].into_iter().any(|boolean| is_one_typo_from(word, boolean))
 }
 
 fn is_about_number(kind: &str) -> bool {

@@ -6,7 +6,7 @@ use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, FileKeys, SpecKey};
 use super::super::mistake::RawMistake;
 use super::super::scan::{Exclusion, names_in};
-use super::super::sources::Shipment;
+use super::super::sources::ResolvedEntry;
 use super::super::values::SpecReader;
 use crate::types::checksum::Checksum;
 use crate::types::input::{PathMistake, misleading_path};
@@ -45,7 +45,9 @@ impl SpecReader<'_> {
         for item in items {
             let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else { continue };
             let resolved = self.resolve_file(&entry, files.len());
-            let Some(Shipment { files: more, package }) = self.unless_refused(item, &entry, resolved) else { continue };
+            let Some(ResolvedEntry { files: more, package }) = self.unless_refused(item, &entry, resolved) else {
+                continue;
+            };
             process.reloaded_files.extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
             files.extend(more);
             packages.extend(package);
@@ -122,12 +124,12 @@ impl SpecReader<'_> {
     }
 
     /// The child has `earlier` files already.
-    fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<Shipment, String> {
+    fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
         let (from, to) = (entry.from.as_deref().unwrap_or_default(), entry.to.as_deref());
         if let Some(PathMistake { problem, .. }) = to.and_then(PathMistake::of) {
             return Err(format!("{problem}: write a path below the child's own folder, such as to = \"bin/app\""));
         }
-        let shipment = if entry.unpack || entry.pieces.is_some() {
+        let resolved = if entry.unpack || entry.pieces.is_some() {
             if entry.mode.is_some() || entry.keep_links || !entry.exclude.is_empty() {
                 return Err("an archive is unpacked as it is: remove mode, exclude and keep_links".into());
             }
@@ -141,16 +143,16 @@ impl SpecReader<'_> {
             let checksum = entry.sha256.ok_or_else(|| without_checksum(from))?;
             let to = target(from.split(['?', '#']).next().unwrap_or(from), to, false);
             let file = ChildFile { to, checksum, mode: entry.mode.unwrap_or(DEFAULT_MODE), url: entry.url() };
-            Shipment { files: vec![file], package: None }
+            ResolvedEntry { files: vec![file], package: None }
         };
-        if entry.reload && shipment.files.is_empty() {
+        if entry.reload && resolved.files.is_empty() {
             return Err(
                 "only small files can be reloaded: name them in an entry of their own, and exclude them here".into()
             );
         }
         let mistake =
-            shipment.files.iter().find_map(ChildFile::mistake).or_else(|| shipment.package.as_ref()?.mistake());
-        mistake.map_or(Ok(shipment), Err)
+            resolved.files.iter().find_map(ChildFile::mistake).or_else(|| resolved.package.as_ref()?.mistake());
+        mistake.map_or(Ok(resolved), Err)
     }
 
     /// Resolves an archive to a package. The archive is a local file, a URL, or pieces that the cluster already has.

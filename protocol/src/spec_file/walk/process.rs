@@ -9,7 +9,7 @@ use crate::types::input::misleading_path;
 use crate::types::signal::Signal;
 use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 use crate::types::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown};
-use crate::types::spelling::is_one_slip_from;
+use crate::types::spelling::is_one_typo_from;
 
 /// Specs may have variables with these names, because they became keys later.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
@@ -92,7 +92,7 @@ impl SpecReader<'_> {
         if signal.is_none() {
             // All signal names are similar, and a similar name is another signal. So only a single typo gets a
             // suggestion.
-            self.unknown_word(element, text, Signal::names().filter(|name| is_one_slip_from(text, name)), expected);
+            self.unknown_word(element, text, Signal::names().filter(|name| is_one_typo_from(text, name)), expected);
         }
         signal
     }

@@ -108,8 +108,9 @@ impl<'de> Appendix<'de> {
 
     /// Checks that each cell belonged to an occurrence.
     pub(super) fn finish(&self) -> Result<(), DecodeError> {
-        let stray = |field: Field| DecodeError::custom(format_args!("added field {} belongs to nothing", field.number));
-        self.unread().next().map(stray).map_or(Ok(()), Err)
+        let unused =
+            |field: Field| DecodeError::custom(format_args!("added field {} belongs to nothing", field.number));
+        self.unread().next().map(unused).map_or(Ok(()), Err)
     }
 }
 

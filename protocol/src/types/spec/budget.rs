@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn supervisors_and_own_accounts_count_like_any_child() {
+    fn supervisors_and_own_budgets_count_like_any_child() {
         let window = millis(50);
         assert_eq!(most_crashes(1, window, &[supervisor(slow())]), Some(1));
         assert_eq!(most_crashes(1, window, &[supervisor(slow()), process(slow())]), None);

@@ -133,7 +133,7 @@ impl Check {
             self.refuse(at, "significant", what);
         }
         self.backoff(at, &child.backoff);
-        self.stray_parameters(at, child);
+        self.misplaced_parameters(at, child);
         self.job(at, child);
         match &child.work {
             Work::Supervisor(spec) => self.supervisor(at, spec),
@@ -145,7 +145,7 @@ impl Check {
                 self.ports(at, spec, None);
                 if let Some(intensity) = spec.intensity {
                     self.intensity(at, intensity);
-                    self.own_account(at, intensity, child);
+                    self.own_budget(at, intensity, child);
                 }
             }
         }
@@ -271,7 +271,7 @@ impl Check {
     }
 
     /// Refuses a child's own budget if the child can never exhaust it.
-    fn own_account(&mut self, at: &Path, intensity: Intensity, child: &ChildSpec) {
+    fn own_budget(&mut self, at: &Path, intensity: Intensity, child: &ChildSpec) {
         let Intensity::Limited { max_restarts, within } = intensity else { return };
         if let Some(most) = budget::most_crashes_alone(max_restarts, within, child) {
             self.refuse_budget(at, max_restarts, within, most);

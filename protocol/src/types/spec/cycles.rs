@@ -25,13 +25,17 @@ pub fn find_cycle<'s>(spec: &'s TreeSpec, other: impl Fn(&TreeName) -> Option<&'
     let (mut waits, mut seen, mut trees) = (Waits::new(), BTreeSet::from([spec.name.clone()]), vec![spec]);
     while let Some(tree) = trees.pop() {
         add_supervisor(&Path::root(&tree.name), &tree.root, &mut waits);
-        for (at, needs) in &tree.policies.after {
+        for (at, dependencies) in &tree.policies.after {
             waits
                 .entry(Milestone::Starts(at.clone()))
                 .or_default()
-                .extend(needs.iter().cloned().map(Milestone::IsReady));
+                .extend(dependencies.iter().cloned().map(Milestone::IsReady));
             trees.extend(
-                needs.iter().map(Path::tree).filter(|name| seen.insert(name.clone())).filter_map(|name| other(&name)),
+                dependencies
+                    .iter()
+                    .map(Path::tree)
+                    .filter(|name| seen.insert(name.clone()))
+                    .filter_map(|name| other(&name)),
             );
         }
     }

@@ -88,13 +88,13 @@ impl ProcessSpec {
 
     /// Whether `new` has the same files, except for the content of those that both specs reload.
     pub fn only_reloads_files_for(&self, new: &Self) -> bool {
-        let is_kept = |(old, file): (&ChildFile, &ChildFile)| {
+        let is_compatible = |(old, file): (&ChildFile, &ChildFile)| {
             let is_reloaded = |spec: &Self| spec.reloaded_files.contains(&file.to);
             old == file || (old.to == file.to && is_reloaded(self) && is_reloaded(new))
         };
         self.packages == new.packages
             && self.files.len() == new.files.len()
-            && self.files.iter().zip(&new.files).all(is_kept)
+            && self.files.iter().zip(&new.files).all(is_compatible)
     }
 
     /// The first mistake in the keys `image` and `mounts`, with its key.

@@ -80,7 +80,7 @@ impl TryFrom<FlatTree> for TreeSpec {
         let root = nest(flat.root, 0, &mut members)?;
         match members.next() {
             None => Ok(Self { name: flat.name, root, policies: flat.policies }),
-            Some(stray) => Err(format!("member {} at depth {} has no supervisor", stray.id, stray.depth)),
+            Some(orphan) => Err(format!("member {} at depth {} has no supervisor", orphan.id, orphan.depth)),
         }
     }
 }

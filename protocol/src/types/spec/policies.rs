@@ -104,14 +104,16 @@ impl TreeSpec {
                 refuse(at, "update.extra", what);
             }
         }
-        for (at, needs) in after {
-            if needs.len() > MAX_DEPENDENCIES {
+        for (at, dependencies) in after {
+            if dependencies.len() > MAX_DEPENDENCIES {
                 let what = format!(
                     "{} dependencies: at most {MAX_DEPENDENCIES} are allowed; name their supervisor",
-                    needs.len()
+                    dependencies.len()
                 );
                 refuse(at, "after", what);
-            } else if let Some(missing) = needs.iter().filter(|need| need.is_within(&root)).find(is_unknown) {
+            } else if let Some(missing) =
+                dependencies.iter().filter(|dependency| dependency.is_within(&root)).find(is_unknown)
+            {
                 refuse(at, "after", format!("{missing} is not a child in this spec{}", suggestion(missing, &children)));
             }
         }

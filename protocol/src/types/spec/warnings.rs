@@ -187,7 +187,8 @@ fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<St
 
 /// `pando work` cannot handle more messages at once than its mailbox lets it hold.
 fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Option<String> {
-    let is_pando_work = program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|verb| verb == "work");
+    let is_pando_work =
+        program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|subcommand| subcommand == "work");
     let mut flags = args.iter().take_while(|word| is_pando_work && *word != "--").flat_map(|word| word.splitn(2, '='));
     flags.find(|word| *word == "--concurrency")?;
     let (concurrency, prefetch): (u32, u32) = (flags.next()?.parse().ok()?, mailbox.prefetch);

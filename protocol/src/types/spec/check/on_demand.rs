@@ -61,7 +61,7 @@ impl Check {
         }
     }
 
-    pub(super) fn stray_parameters(&mut self, at: &Path, child: &ChildSpec) {
+    pub(super) fn misplaced_parameters(&mut self, at: &Path, child: &ChildSpec) {
         if let Work::Process(process) | Work::Pool(Pool { process, .. }) = &child.work
             && process.on_every_node
             && child.template().is_none()

@@ -33,7 +33,7 @@ fn of_shell_text(text: &str) -> Option<String> {
             .find(|name| CONTAINER_TOOLS.contains(name) || ["systemd-run", "systemctl"].contains(name))?;
         match tool {
             "systemd-run" => words.all(|word| word != "--scope").then(|| tool.to_owned()),
-            _ => words.find(|word| STARTING_WORDS.contains(word)).map(|verb| format!("{tool} {verb}")),
+            _ => words.find(|word| STARTING_WORDS.contains(word)).map(|subcommand| format!("{tool} {subcommand}")),
         }
     })?;
     Some(format!(

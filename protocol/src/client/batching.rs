@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::timeout_at;
 
-use super::patience::Patience;
+use super::deadlines::Deadlines;
 use super::{AttemptFailure, Client, lock};
 use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
 use crate::types::message::{Answer, Call, Reply, Write};
@@ -25,7 +25,7 @@ use crate::types::operation::Operation;
 use crate::types::rejection::Rejection;
 
 /// The number of batches in progress at once. While the cluster writes one batch, the next one is in transit.
-const TURNS: usize = 2;
+const PERMITS: usize = 2;
 /// The most writes in one request. Their paths and their refusals then stay far below the size limit of a frame.
 const WRITES: usize = 1_024;
 
@@ -37,7 +37,7 @@ pub(super) struct WriteBatcher(Arc<BatcherState>);
 struct BatcherState {
     queue: Mutex<Queue>,
     /// Set once an older node has refused a batch. From then on, writes are sent one at a time.
-    singly: AtomicBool,
+    is_batching_refused: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ struct Queue {
     waiting: VecDeque<WaitingWrite>,
     free: usize,
     /// Whether a caller holds a permit and has not taken the waiting writes yet.
-    gathers: bool,
+    is_collecting: bool,
 }
 
 #[derive(Debug)]
@@ -61,33 +61,33 @@ enum BatchNotice {
     /// Another caller's batch included the write, and this is its result.
     Answered(Result<Answer, AttemptFailure>),
     /// The caller must send the next batch itself.
-    Turn(SendPermit),
+    Permit(SendPermit),
 }
 
 /// The right to send one batch. If it is dropped, it goes to the caller that has waited longest.
 #[derive(Debug)]
 struct SendPermit {
-    outbox: WriteBatcher,
-    gathers: bool,
+    batcher: WriteBatcher,
+    is_collecting: bool,
 }
 
 impl Default for WriteBatcher {
     fn default() -> Self {
-        let queue = Mutex::new(Queue { waiting: VecDeque::new(), free: TURNS, gathers: false });
-        Self(Arc::new(BatcherState { queue, singly: AtomicBool::new(false) }))
+        let queue = Mutex::new(Queue { waiting: VecDeque::new(), free: PERMITS, is_collecting: false });
+        Self(Arc::new(BatcherState { queue, is_batching_refused: AtomicBool::new(false) }))
     }
 }
 
 impl WriteBatcher {
     /// Returns a permit if one is free, and otherwise queues the write.
-    fn turn_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
+    fn permit_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
         let mut queue = lock(&self.0.queue);
-        if queue.begin_turn() {
-            return Ok(SendPermit { outbox: self.clone(), gathers: true });
+        if queue.acquire_permit() {
+            return Ok(SendPermit { batcher: self.clone(), is_collecting: true });
         }
-        let (reply, told) = oneshot::channel();
+        let (reply, notice) = oneshot::channel();
         queue.waiting.push_back(WaitingWrite { write: write.clone(), reply });
-        Err(told)
+        Err(notice)
     }
 
     /// Gives a free permit to the caller that has waited longest.
@@ -97,24 +97,24 @@ impl WriteBatcher {
             while queue.waiting.front().is_some_and(|next| next.reply.is_closed()) {
                 queue.waiting.pop_front();
             }
-            if queue.waiting.is_empty() || !queue.begin_turn() {
+            if queue.waiting.is_empty() || !queue.acquire_permit() {
                 return;
             }
             queue.waiting.pop_front()
         };
         if let Some(next) = next {
             // If that caller has just given up, the permit is dropped again and passes to the next one.
-            _ = next.reply.send(BatchNotice::Turn(SendPermit { outbox: self.clone(), gathers: true }));
+            _ = next.reply.send(BatchNotice::Permit(SendPermit { batcher: self.clone(), is_collecting: true }));
         }
     }
 }
 
 impl Queue {
-    fn begin_turn(&mut self) -> bool {
-        let may = self.free > 0 && !self.gathers;
+    fn acquire_permit(&mut self) -> bool {
+        let may = self.free > 0 && !self.is_collecting;
         if may {
             self.free -= 1;
-            self.gathers = true;
+            self.is_collecting = true;
         }
         may
     }
@@ -122,13 +122,13 @@ impl Queue {
 
 impl SendPermit {
     /// Takes as many waiting writes as fit into one request beside `own`.
-    fn take_along(&mut self, own: &Write) -> Vec<WaitingWrite> {
+    fn take_batch(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
-            let mut queue = lock(&self.outbox.0.queue);
-            (queue.gathers, self.gathers) = (false, false);
+            let mut queue = lock(&self.batcher.0.queue);
+            (queue.is_collecting, self.is_collecting) = (false, false);
             take_fitting(own, &mut queue.waiting)
         };
-        self.outbox.pass_on();
+        self.batcher.pass_on();
         taken
     }
 }
@@ -136,64 +136,64 @@ impl SendPermit {
 impl Drop for SendPermit {
     fn drop(&mut self) {
         {
-            let mut queue = lock(&self.outbox.0.queue);
+            let mut queue = lock(&self.batcher.0.queue);
             queue.free += 1;
-            queue.gathers &= !self.gathers;
+            queue.is_collecting &= !self.is_collecting;
         }
-        self.outbox.pass_on();
+        self.batcher.pass_on();
     }
 }
 
 impl Client {
     /// Makes one attempt at a write. A write that sends messages is batched with other waiting ones.
-    pub(super) async fn attempt_write(&self, call: &Call, patience: Patience) -> Result<Answer, AttemptFailure> {
-        let Some(write) = self.may_go_with_others(call) else { return self.alone(call, patience).await };
-        let told = match self.outbox.turn_or_wait(write) {
-            Ok(turn) => return self.carry(turn, call, write, patience).await,
-            Err(told) => told,
+    pub(super) async fn attempt_write(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
+        let Some(write) = self.batchable_write(call) else { return self.attempt_call(call, deadlines).await };
+        let notice = match self.batcher.permit_or_wait(write) {
+            Ok(permit) => return self.send_batch(permit, call, write, deadlines).await,
+            Err(notice) => notice,
         };
-        match timeout_at(patience.latest, told).await {
+        match timeout_at(deadlines.latest, notice).await {
             Ok(Ok(BatchNotice::Answered(answer))) => answer,
-            Ok(Ok(BatchNotice::Turn(turn))) => self.carry(turn, call, write, patience).await,
+            Ok(Ok(BatchNotice::Permit(permit))) => self.send_batch(permit, call, write, deadlines).await,
             // The caller that was sending the batch was cancelled.
-            Ok(Err(_)) => Err(self.given_up()),
+            Ok(Err(_)) => Err(self.batch_cancelled()),
             Err(_) => Err(AttemptFailure::Late { endpoint: self.next_endpoint().to_owned() }),
         }
     }
 
-    fn may_go_with_others<'c>(&self, call: &'c Call) -> Option<&'c Write> {
+    fn batchable_write<'c>(&self, call: &'c Call) -> Option<&'c Write> {
         let Call::Write(write) = call else { return None };
         let is_mail = matches!(write.change.operation(), Operation::Send { when: None, .. });
-        (is_mail && !self.outbox.0.singly.load(Ordering::Relaxed)).then_some(write)
+        (is_mail && !self.batcher.0.is_batching_refused.load(Ordering::Relaxed)).then_some(write)
     }
 
-    async fn alone(&self, call: &Call, patience: Patience) -> Result<Answer, AttemptFailure> {
-        self.attempt(call, patience, &BTreeSet::new()).await.map(|(_, answer)| answer)
+    async fn attempt_call(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
+        self.attempt(call, deadlines, &BTreeSet::new()).await.map(|(_, answer)| answer)
     }
 
     /// Sends `own` in one request with the waiting writes that fit, and passes each caller its answer.
-    async fn carry(
+    async fn send_batch(
         &self,
-        mut turn: SendPermit,
+        mut permit: SendPermit,
         call: &Call,
         own: &Write,
-        patience: Patience,
+        deadlines: Deadlines,
     ) -> Result<Answer, AttemptFailure> {
         // The answer to a batch wakes many callers. Yielding lets their next messages join this batch.
         yield_now().await;
-        let others = turn.take_along(own);
+        let others = permit.take_batch(own);
         if others.is_empty() {
-            return self.alone(call, patience).await;
+            return self.attempt_call(call, deadlines).await;
         }
         let (mut writes, mut replies) = (vec![own.clone()], Vec::with_capacity(others.len()));
         for WaitingWrite { write, reply } in others {
             writes.push(write);
             replies.push(reply);
         }
-        let failure = match self.alone(&Call::Writes(writes), patience).await {
+        let failure = match self.attempt_call(&Call::Writes(writes), deadlines).await {
             Ok(Ok(Reply::Written(answers))) if answers.len() == replies.len() + 1 => {
                 let mut answers = answers.into_iter().map(|answer| Ok(answer.map(Reply::Changed)));
-                let first = answers.next().unwrap_or_else(|| Err(self.given_up()));
+                let first = answers.next().unwrap_or_else(|| Err(self.batch_cancelled()));
                 for (reply, answer) in replies.into_iter().zip(answers) {
                     // The caller may have given up.
                     _ = reply.send(BatchNotice::Answered(answer));
@@ -201,7 +201,7 @@ impl Client {
                 return first;
             }
             Ok(Err(Rejection::BadRequest(why))) => {
-                self.outbox.0.singly.store(true, Ordering::Relaxed);
+                self.batcher.0.is_batching_refused.store(true, Ordering::Relaxed);
                 Err(AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: false })
             }
             Ok(Ok(other)) => {
@@ -216,7 +216,7 @@ impl Client {
         failure
     }
 
-    fn given_up(&self) -> AttemptFailure {
+    fn batch_cancelled(&self) -> AttemptFailure {
         let why = "the request was part of a batch whose sender gave up".to_owned();
         AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: true }
     }
@@ -256,27 +256,27 @@ mod tests {
     use crate::types::message::Change;
 
     #[test]
-    fn a_turn_goes_to_who_waits_longest_and_nobody_else_is_woken() {
+    fn a_permit_goes_to_the_longest_waiting_caller_and_nobody_else_is_woken() {
         let change =
             Change::Send { to: "/shop/orders".parse().unwrap(), messages: vec![NewMessage::of("x")], asks: None };
         let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
-        let outbox = WriteBatcher::default();
-        let wait = || outbox.turn_or_wait(&write).expect_err("no turn is free, or somebody gathers");
-        let mut first = outbox.turn_or_wait(&write).unwrap();
+        let batcher = WriteBatcher::default();
+        let wait = || batcher.permit_or_wait(&write).expect_err("no turn is free, or somebody gathers");
+        let mut first = batcher.permit_or_wait(&write).unwrap();
         let mut carried = wait();
-        assert_eq!(first.take_along(&write).len(), 1, "it came while the first one gathered");
+        assert_eq!(first.take_batch(&write).len(), 1, "it came while the first one gathered");
         assert!(matches!(carried.try_recv(), Err(oneshot::error::TryRecvError::Closed)), "its request was given up");
 
-        let second = outbox.turn_or_wait(&write).expect("the second turn");
+        let second = batcher.permit_or_wait(&write).expect("the second turn");
         let (gave_up, mut third, mut fourth) = (wait(), wait(), wait());
         drop(gave_up);
         drop(second);
-        let Ok(BatchNotice::Turn(turn)) = third.try_recv() else { panic!("it waited longest") };
+        let Ok(BatchNotice::Permit(permit)) = third.try_recv() else { panic!("it waited longest") };
         drop(first);
         assert!(fourth.try_recv().is_err(), "it goes along with the third");
-        drop(turn);
-        assert!(matches!(fourth.try_recv(), Ok(BatchNotice::Turn(_))), "the third gave up before it took it along");
-        let queue = lock(&outbox.0.queue);
-        assert_eq!((queue.free, queue.gathers, queue.waiting.len()), (TURNS, false, 0));
+        drop(permit);
+        assert!(matches!(fourth.try_recv(), Ok(BatchNotice::Permit(_))), "the third gave up before it took it along");
+        let queue = lock(&batcher.0.queue);
+        assert_eq!((queue.free, queue.is_collecting, queue.waiting.len()), (PERMITS, false, 0));
     }
 }

@@ -569,7 +569,7 @@ mod tests {
     #[test]
     fn every_line_is_read_as_it_was_written() {
         let id = || "a".to_owned();
-        for word in [
+        for value in [
             FromWorker::Ready { starts: true, prefetch: Some(7), concurrency: Some(2) },
             FromWorker::Ready { starts: false, prefetch: None, concurrency: None },
             FromWorker::Started { id: id() },
@@ -581,30 +581,30 @@ mod tests {
             FromWorker::Returned { ids: vec![id(), "b".into()] },
             FromWorker::RetryAfter { id: id(), error: "busy".into(), after: Duration::from_secs(30) },
         ] {
-            let line = written(|to| word.write(to));
-            assert_eq!(FromWorker::parse(line.trim_end().as_bytes()), Ok(word), "{line}");
+            let line = written(|to| value.write(to));
+            assert_eq!(FromWorker::parse(line.trim_end().as_bytes()), Ok(value), "{line}");
         }
-        for word in [
+        for value in [
             ToWorker::Message(message("text\n\u{1}".into())),
             ToWorker::Message(message(vec![0xff].into())),
             ToWorker::Message(message(Payload::default())),
             ToWorker::Stop,
             ToWorker::Error { error: "no".into() },
         ] {
-            let line = written(|to| word.write(to));
+            let line = written(|to| value.write(to));
             assert_eq!(line.matches('\n').count(), 1, "{line}");
-            assert_eq!(ToWorker::parse(line.trim_end().as_bytes()), Ok(word), "{line}");
+            assert_eq!(ToWorker::parse(line.trim_end().as_bytes()), Ok(value), "{line}");
         }
     }
 
     #[test]
     fn the_largest_reply_fits_into_a_line_whatever_is_in_it() {
         for byte in [b'x', b'\\', 1, 0xff] {
-            let word = FromWorker::Done { ids: vec!["a".repeat(256)], reply: Some(vec![byte; MAX_PAYLOAD].into()) };
+            let value = FromWorker::Done { ids: vec!["a".repeat(256)], reply: Some(vec![byte; MAX_PAYLOAD].into()) };
             let mut line = Vec::new();
-            word.write(&mut line);
+            value.write(&mut line);
             assert!(line.len() <= crate::worker::MAX_LINE, "{byte}: {}", line.len());
-            assert_eq!(FromWorker::parse(&line), Ok(word));
+            assert_eq!(FromWorker::parse(&line), Ok(value));
         }
     }
 
