@@ -171,7 +171,8 @@ impl Client {
         );
         let begun = Instant::now();
         let mut tried = Vec::new();
-        let (mut asked, mut best) = (BTreeSet::new(), None);
+        let mut asked = BTreeSet::new();
+        let mut best = None;
         let mut is_unknown = false;
         while tried.is_empty() || (tried.len() <= self.endpoints.len() && Instant::now() < until) {
             let failure = match self.attempt(&call, deadlines, &asked).await {
@@ -242,7 +243,8 @@ impl Client {
         at_most: Duration,
     ) -> Result<Reply, ClientError> {
         let begun = Instant::now();
-        let (until, latest) = (begun + limit, begun + at_most.max(limit));
+        let until = begun + limit;
+        let latest = begun + at_most.max(limit);
         let Ok(mut numbered) = timeout_at(latest, self.numbering.next(random)).await else {
             let why = "the first change of this client has had no answer yet".to_owned();
             return Err(Rejection::NoLeader { waited: begun.elapsed(), why }.into());
@@ -429,7 +431,9 @@ impl Client {
         let mut race = JoinSet::new();
         let order = (0..all).map(|turn| (first + turn) % all).filter(|index| !asked.contains(index));
         for (turn, index) in order.enumerate() {
-            let (socket, endpoint, name) = (socket.clone(), self.endpoints[index].clone(), name.clone());
+            let socket = socket.clone();
+            let endpoint = self.endpoints[index].clone();
+            let name = name.clone();
             let start = begun + STAGGER.saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX));
             race.spawn(async move {
                 // Even a timer that is due takes a millisecond.

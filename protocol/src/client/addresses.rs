@@ -16,8 +16,9 @@ pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> Option<Result<T, E>> {
-    let (mut addresses, mut attempts, mut last) =
-        (Vec::from_iter(addresses).into_iter(), FuturesUnordered::new(), None);
+    let mut addresses = Vec::from_iter(addresses).into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut last = None;
     loop {
         attempts.extend(addresses.next().map(&attempt));
         let ended = match addresses.len() {

@@ -185,7 +185,8 @@ impl Client {
         if others.is_empty() {
             return self.attempt_call(call, deadlines).await;
         }
-        let (mut writes, mut replies) = (vec![own.clone()], Vec::with_capacity(others.len()));
+        let mut writes = vec![own.clone()];
+        let mut replies = Vec::with_capacity(others.len());
         for WaitingWrite { write, reply } in others {
             writes.push(write);
             replies.push(reply);

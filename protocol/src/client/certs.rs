@@ -141,7 +141,8 @@ impl Authority {
     /// folder has another cluster's CA or only one of the files, this fails and changes nothing.
     pub fn create_or_load(folder: &Path, cluster: &str) -> Result<Self, CertsError> {
         check_label(cluster)?;
-        let (certificate, key) = (folder.join(CA_FILE), folder.join(CA_KEY_FILE));
+        let certificate = folder.join(CA_FILE);
+        let key = folder.join(CA_KEY_FILE);
         match (certificate.exists(), key.exists()) {
             (true, true) => Self::load(&certificate, &key, cluster).map_err(|error| match error {
                 CertsError::Identity(IdentityError::NotPem { file, expected }) => {
@@ -157,7 +158,8 @@ impl Authority {
 
     /// Loads the CA in a folder, whichever cluster it belongs to.
     pub fn open(folder: &Path) -> Result<Self, CertsError> {
-        let (certificate, key) = (folder.join(CA_FILE), folder.join(CA_KEY_FILE));
+        let certificate = folder.join(CA_FILE);
+        let key = folder.join(CA_KEY_FILE);
         match (certificate.exists(), key.exists()) {
             (true, true) => {}
             (false, false) => return Err(CertsError::NoAuthority(folder.to_owned())),
@@ -219,7 +221,8 @@ impl Authority {
     /// Makes a new key and certificate for a node, and writes neither to disk.
     pub fn node_file(&self, node: &NodeName, settings: Vec<(String, String)>) -> Result<NodeFile, CertsError> {
         check_label(node.as_str())?;
-        let (key, holder) = (new_key()?, self.node(node));
+        let key = new_key()?;
+        let holder = self.node(node);
         let certificate = certificate_params(&holder, self.validity)?.signed_by(&key, &self.issuer)?.pem();
         Ok(NodeFile { settings, authority: self.pem.clone(), certificate, key: key.serialize_pem() })
     }
@@ -227,7 +230,9 @@ impl Authority {
     /// Issues a new certificate in PEM for the key in `shown`, which is the present certificate of `node` in DER. Fails
     /// unless this CA issued `shown` for that node.
     pub fn extend(&self, node: &NodeName, shown: &[u8]) -> Result<String, CertsError> {
-        let (shown, origin, asked) = (CertificateDer::from(shown), Path::new(node.as_str()), self.node(node));
+        let shown = CertificateDer::from(shown);
+        let origin = Path::new(node.as_str());
+        let asked = self.node(node);
         identity::verify(&self.certificate, &shown, origin, identity::end_of(&shown))?;
         let nameless = || IdentityError::Nameless { file: origin.into(), names: identity::dns_names(&shown) };
         let found = PeerName::from_certificates(std::slice::from_ref(&shown)).map_err(|_| nameless())?;
@@ -260,8 +265,10 @@ impl Authority {
         // signed yet.
         write_atomically(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
         write_atomically(&folder.join(CA_FILE), &certificate.pem(), 0o644)?;
-        let (der, pem) = (certificate.der().clone(), certificate.pem());
-        let (cluster, validity) = (cluster.to_owned(), CERTIFICATE_VALIDITY);
+        let der = certificate.der().clone();
+        let pem = certificate.pem();
+        let cluster = cluster.to_owned();
+        let validity = CERTIFICATE_VALIDITY;
         Ok(Self { cluster, certificate: der, pem, issuer: Issuer::new(params, key), validity })
     }
 
@@ -276,12 +283,14 @@ impl Authority {
         }
         let key = KeyPair::from_pem(&text(key_file, "private key")?).map_err(|_| not_pem(key_file, "private key"))?;
         if !fits(&key, &certificate) {
-            let (key, certificate) = (key_file.to_owned(), file.to_owned());
+            let key = key_file.to_owned();
+            let certificate = file.to_owned();
             return Err(CertsError::AuthorityKeyDoesNotFit { key, certificate });
         }
         // The subject follows from the cluster's name alone, so the issuer can be had without parsing the certificate.
         let issuer = Issuer::new(authority_params(cluster)?, key);
-        let (cluster, validity) = (cluster.to_owned(), CERTIFICATE_VALIDITY);
+        let cluster = cluster.to_owned();
+        let validity = CERTIFICATE_VALIDITY;
         Ok(Self { cluster, certificate, pem: text(file, "certificate")?, issuer, validity })
     }
 

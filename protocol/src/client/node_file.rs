@@ -23,7 +23,9 @@ impl NodeFile {
     /// Reads the text of a file. People may have added settings, comments and empty lines. An error names the wrong
     /// line, but never quotes it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (mut settings, mut blocks, mut is_in_block) = (Vec::new(), Vec::<String>::new(), false);
+        let mut settings = Vec::new();
+        let mut blocks = Vec::<String>::new();
+        let mut is_in_block = false;
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
             if line.starts_with("-----BEGIN ") {
                 blocks.push(String::new());
@@ -54,7 +56,8 @@ impl NodeFile {
 /// The name and value in a line such as `PANDO_NODE_SLOTS=100`. The value may stand in quotes.
 pub fn setting(line: &str) -> Option<(String, String)> {
     let (name, value) = line.split_once('=')?;
-    let (name, value) = (name.trim().to_ascii_uppercase(), value.trim());
+    let name = name.trim().to_ascii_uppercase();
+    let value = value.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name =
         name.starts_with("PANDO_NODE_") && name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_');

@@ -57,7 +57,8 @@ pub(super) struct Numbered<'n> {
 impl Numbering {
     /// Begins with this id.
     pub(super) fn new(id: ClientId) -> Self {
-        let (status, unanswered) = (IdStatus::New, BTreeSet::new());
+        let status = IdStatus::New;
+        let unanswered = BTreeSet::new();
         Self(Mutex::new(Numbers { id, status, last: 0, unanswered, used: Instant::now() }))
     }
 
@@ -95,7 +96,8 @@ impl Numbering {
         });
         numbers.last += 1;
         numbers.used = Instant::now();
-        let (client, sequence) = (numbers.id, numbers.last);
+        let client = numbers.id;
+        let sequence = numbers.last;
         numbers.unanswered.insert(sequence);
         let lowest_unanswered = numbers.unanswered.first().copied().unwrap_or(sequence);
         Ok(Numbered { numbering: self, client, sequence, lowest_unanswered, first, is_known: false })

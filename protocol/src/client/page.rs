@@ -55,7 +55,8 @@ impl PageRequest {
     /// Reads an HTTP request. `body` is `None` if it could not be read within [`MAX_FORM`] bytes. The error is the
     /// response to a request that is not for a page, is too large, or is a form from another site.
     pub fn from_http(head: &Parts, body: Option<&[u8]>) -> Result<Self, PageResponse> {
-        let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
+        let path = head.uri.path();
+        let query = head.uri.query().unwrap_or_default();
         let page = match path.strip_prefix("/ui/") {
             Some(page) if !page.contains('/') => page,
             None if matches!(path, "/" | "/ui") => return Err(PageResponse::redirect("ui/")),

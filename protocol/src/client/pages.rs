@@ -38,7 +38,8 @@ impl Client {
     }
 
     async fn read_page(&self, request: &PageRequest) -> Result<(quinn::Connection, PageResponse), ClientError> {
-        let (mut asked, mut tried) = (BTreeSet::new(), Vec::new());
+        let mut asked = BTreeSet::new();
+        let mut tried = Vec::new();
         while asked.len() < self.endpoints.len() {
             let (index, connection) = match self.connection(Instant::now() + self.dial_limit, &asked).await {
                 Ok(found) => found,

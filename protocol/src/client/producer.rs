@@ -77,7 +77,8 @@ impl Pending {
 }
 
 async fn run(client: Arc<Client>, to: Path, limit: Duration, mut queue: mpsc::Receiver<Waiting>) {
-    let (mut waiting, mut is_open) = (Vec::new(), true);
+    let mut waiting = Vec::new();
+    let mut is_open = true;
     while is_open || !waiting.is_empty() {
         let capacity = MAX_BATCH.saturating_sub(waiting.len());
         if waiting.is_empty() {
@@ -133,7 +134,8 @@ fn fail(replies: Vec<oneshot::Sender<Result<Receipt, Arc<ClientError>>>>, error:
 /// The receipts of a request, in its order.
 fn receipts(sent: Sent) -> impl Iterator<Item = Receipt> {
     let Sent { first, accepted: _, known, .. } = sent;
-    let (mut next, mut known) = (first, known.into_iter().peekable());
+    let mut next = first;
+    let mut known = known.into_iter().peekable();
     (0u32..).map(move |index| match known.next_if(|known| known.index == index) {
         Some(known) => Receipt { number: known.number, known: true },
         None => {

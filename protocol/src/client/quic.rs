@@ -150,7 +150,8 @@ fn bind_with(
     tuning: &Tuning,
 ) -> io::Result<Bound> {
     config.max_udp_payload_size(LARGEST_PACKET).map_err(io::Error::other)?;
-    let (send_buffer, receive_buffer) = (socket.send_buffer_size()?, socket.recv_buffer_size()?);
+    let send_buffer = socket.send_buffer_size()?;
+    let receive_buffer = socket.recv_buffer_size()?;
     let mut endpoint = Endpoint::new(config, server, socket.into(), Arc::new(socket::Runtime))?;
     dial_as(&mut endpoint, identity, tuning);
     Ok(Bound { endpoint, send_buffer, receive_buffer })

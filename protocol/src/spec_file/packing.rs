@@ -35,7 +35,8 @@ pub struct LocalPackage {
 impl LocalPackage {
     /// Reads the files once, to learn the checksums.
     pub(super) fn new(path: PathBuf, entries: Option<Vec<Entry>>) -> Result<Self, String> {
-        let (mut package, mut pieces) = (Self { path, pieces: Vec::new(), entries }, Vec::new());
+        let mut package = Self { path, pieces: Vec::new(), entries };
+        let mut pieces = Vec::new();
         package.cut(&mut |piece| {
             pieces.push((Checksum::of(&piece), piece.len()));
             Ok(())
@@ -47,7 +48,8 @@ impl LocalPackage {
     /// Reads the files again, and passes each piece to `take` until that returns false. This blocks. It fails if a file
     /// has changed since the spec was read.
     pub fn read(&self, mut take: impl FnMut(Checksum, Bytes) -> bool) -> Result<(), String> {
-        let (mut expected, mut is_stopped) = (self.pieces.iter(), false);
+        let mut expected = self.pieces.iter();
+        let mut is_stopped = false;
         let read = self.cut(&mut |piece| {
             let checksum = Checksum::of(&piece);
             if expected.next().map(|(known, _)| *known) != Some(checksum) {
@@ -111,7 +113,9 @@ fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind
             // The header goes first, and the content follows in blocks between which a piece may end.
             header.set_size(*bytes);
             archive.append_data(&mut header, name, io::empty())?;
-            let (mut file, cutter, mut left) = (File::open(path)?, archive.get_mut(), *bytes);
+            let mut file = File::open(path)?;
+            let cutter = archive.get_mut();
+            let mut left = *bytes;
             while left > 0 {
                 match io::copy(&mut (&mut file).take(left.min(BLOCK)), cutter)? {
                     0 => return Err(io::Error::other(CHANGED)),

@@ -104,7 +104,8 @@ impl Places {
             // The span of `children` contains the mistakes of all descendants, which say nothing about the key itself.
             .filter(|((_, key), _)| key != "children")
             .partition(|((_, key), _)| key.contains('.'));
-        let (below, top) = (Layer::of(below), Layer::of(top));
+        let below = Layer::of(below);
+        let top = Layer::of(top);
         let mut keys: BTreeSet<(Path, String)> =
             findings.iter().filter_map(|finding| below.around(finding).or(top.around(finding))).cloned().collect();
         keys.extend(self.unread_children.iter().map(|at| (at.clone(), "children".to_owned())));

@@ -56,8 +56,10 @@ impl Exclusion {
 
 /// Lists `top` and all below it. A folder comes before its content, and names are sorted. `top` has the empty name.
 pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Result<Vec<Entry>, String> {
-    let (mut entries, mut waiting) = (Vec::new(), vec![(top.to_owned(), String::new())]);
-    let (mut files, mut bytes) = (0, 0);
+    let mut entries = Vec::new();
+    let mut waiting = vec![(top.to_owned(), String::new())];
+    let mut files = 0;
+    let mut bytes = 0;
     let too_many =
         || format!("{top:?} has more than {MAX_PACKAGE_FILES} files or folders: leave some out with exclude");
     while let Some((path, name)) = waiting.pop() {

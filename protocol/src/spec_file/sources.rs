@@ -108,7 +108,8 @@ impl FileSources {
 
     /// Whether these entries can be sent as single files, within the limits for such files.
     fn fit_one_by_one(&self, entries: &[Entry], earlier: usize) -> bool {
-        let (mut files, mut new_bytes) = (0, 0);
+        let mut files = 0;
+        let mut new_bytes = 0;
         for entry in entries {
             match entry.kind {
                 EntryKind::File { bytes } if bytes <= MAX_SENT_FILE as u64 => {
@@ -190,7 +191,8 @@ impl SpecSources {
 }
 
 fn ensure_checksum(path: &Path, expected: Checksum) -> Result<(), String> {
-    let (mut digest, mut block) = (ring::digest::Context::new(&ring::digest::SHA256), Vec::new());
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut block = Vec::new();
     let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
     while (&mut file).take(1 << 20).read_to_end(&mut block).map_err(|error| unreadable(path, &error))? > 0 {
         digest.update(&block);

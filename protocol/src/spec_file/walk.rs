@@ -34,7 +34,8 @@ pub(super) fn tree(
     mut document: Element,
     around: Surroundings<'_>,
 ) -> Result<SpecSources, Vec<RawMistake>> {
-    let (mut reader, options) = (SpecReader::new(text, Path::root(&placeholder(0))), around.options.cloned());
+    let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
+    let options = around.options.cloned();
     (reader.sources.folder, reader.sources.may_pack) = (around.folder.map(Into::into), options.is_some());
     let options = options.unwrap_or_default();
     reader.filled = substitute(text, &mut document, &options.variables)?;
@@ -65,7 +66,8 @@ pub(super) fn tree(
     if !mistakes.is_empty() {
         findings.extend(reader.places.locate(mistakes, &findings));
     }
-    let (bundle, packages) = (SpecBundle { spec, contents: reader.sources.contents }, reader.sources.packages);
+    let bundle = SpecBundle { spec, contents: reader.sources.contents };
+    let packages = reader.sources.packages;
     if findings.is_empty() { Ok(SpecSources { bundle, packages }) } else { Err(findings) }
 }
 

@@ -43,7 +43,8 @@ impl CronField {
         let Self { name, low, high } = self;
         let backwards = text.split(',').find_map(|part| {
             let (from, to) = part.split('/').next()?.split_once('-')?;
-            let (from, to) = (from.parse::<u32>().ok()?, to.parse::<u32>().ok()?);
+            let from = from.parse::<u32>().ok()?;
+            let to = to.parse::<u32>().ok()?;
             (*low <= to && to < from && from <= *high).then_some((from, to))
         });
         let text: String = text.chars().take(40).collect();

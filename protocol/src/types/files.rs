@@ -66,7 +66,8 @@ impl FileCall {
             return vec![(format!("the program of {child}"), call)];
         }
         let download = |file: &ChildFile| {
-            let (child, require) = (child.clone(), process.place.require.clone());
+            let child = child.clone();
+            let require = process.place.require.clone();
             (format!("{:?}", file.to), Self::Download { child, require, file: file.clone() })
         };
         process.files.iter().filter(|file| file.url.is_some()).map(download).collect()

@@ -58,7 +58,9 @@ impl Golden {
     }
 
     fn with(root: &Path, mode: Mode) -> Self {
-        let (names, survey, faults) = (BTreeSet::new(), Survey::default(), Vec::new());
+        let names = BTreeSet::new();
+        let survey = Survey::default();
+        let faults = Vec::new();
         Self { root: root.to_owned(), mode, names, survey, faults }
     }
 

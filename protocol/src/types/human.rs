@@ -55,7 +55,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Reads one or more pairs of a number and a unit, as nanoseconds. Specs and flags both use this.
 pub(crate) fn parse_nanos(text: &str) -> Option<u128> {
-    let (mut rest, mut nanos) = (text.trim(), 0_u128);
+    let mut rest = text.trim();
+    let mut nanos = 0_u128;
     loop {
         let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));

@@ -48,10 +48,12 @@ pub fn compare_texts(one: &str, other: &str) -> Ordering {
 /// the comparison itself.
 #[inline(always)]
 fn compare_by_words(one: &str, other: &str) -> Ordering {
-    let (mut one, mut other) = (one.as_bytes(), other.as_bytes());
+    let mut one = one.as_bytes();
+    let mut other = other.as_bytes();
     while let (Some((left, one_rest)), Some((right, other_rest))) = (one.split_first_chunk(), other.split_first_chunk())
     {
-        let (left, right) = (u64::from_be_bytes(*left), u64::from_be_bytes(*right));
+        let left = u64::from_be_bytes(*left);
+        let right = u64::from_be_bytes(*right);
         if left != right {
             return left.cmp(&right);
         }

@@ -63,7 +63,8 @@ pub fn signal(text: &str) -> Result<Signal, String> {
 /// Reads the path of a folder on this machine that may have to be created. A [misleading](misleading_path) path is
 /// refused, unless a folder has that literal name.
 pub fn folder(text: OsString) -> Result<PathBuf, String> {
-    let (path, text) = (PathBuf::from(&text), text.to_string_lossy());
+    let path = PathBuf::from(&text);
+    let text = text.to_string_lossy();
     match misleading_path(&text) {
         _ if text.is_empty() => Err("expected the path of a folder".into()),
         Some(why) if !path.exists() => Err(format!("{text:?}: {why}")),

@@ -178,7 +178,8 @@ impl LogJson {
     /// A line from the logs at and below `asked`.
     pub fn new(line: LogLine, asked: &Path) -> Self {
         let LogLine { node, incarnation, at, is_stderr, line, path, continues, position: _ } = line;
-        let (stream, path) = (if is_stderr { "stderr" } else { "stdout" }, path.unwrap_or_else(|| asked.clone()));
+        let stream = if is_stderr { "stderr" } else { "stdout" };
+        let path = path.unwrap_or_else(|| asked.clone());
         let at = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
         Self { node, incarnation, at, stream, line, path, continues }
     }

@@ -99,7 +99,8 @@ impl LogProgress {
                 if self.is_repeated(line, new) || self.is_too_old(line) {
                     return;
                 }
-                let (last, written) = (self.last.entry(line.node.clone()).or_default(), (line.incarnation, line.at));
+                let last = self.last.entry(line.node.clone()).or_default();
+                let written = (line.incarnation, line.at);
                 last.count = if last.written == written { last.count + 1 } else { 1 };
                 last.written = written;
             }

@@ -41,7 +41,8 @@ impl ReadinessWatch {
 
     /// Evaluates a poll that was made `at` this time after the wait began.
     pub fn judge(&mut self, at: Duration, settled: &Settled) -> ReadinessVerdict {
-        let (path, tree) = (&self.path, self.path.tree());
+        let path = &self.path;
+        let tree = self.path.tree();
         if let Some(causes) = &settled.failed {
             return ReadinessVerdict::Hopeless(format!(
                 "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \

@@ -18,7 +18,8 @@ pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
         return text.into();
     }
     let mut rest = text.trim_end_matches(['\r', '\n']);
-    let (mut safe, mut is_coloured) = (String::with_capacity(rest.len()), false);
+    let mut safe = String::with_capacity(rest.len());
+    let mut is_coloured = false;
     while let Some((at, found)) = rest.char_indices().find(|(_, c)| is_unsafe(*c)) {
         safe.push_str(&rest[..at]);
         rest = &rest[at..];

@@ -311,7 +311,8 @@ impl LeaderWord {
         if run.len() + end.len() < 2 {
             return None;
         }
-        let (run, end) = (run.drain(..run.len() / 2).collect(), end.drain(..end.len().div_ceil(2)).collect());
+        let run = run.drain(..run.len() / 2).collect();
+        let end = end.drain(..end.len().div_ceil(2)).collect();
         let first = Desired { session: *session, index: *index, run, end };
         Some([Self::Part(first), self])
     }
@@ -356,7 +357,8 @@ impl Desired {
     /// Joins this last part with the earlier `parts`. Parts of another session or index are dropped.
     #[must_use]
     pub fn after(mut self, parts: Vec<Self>) -> Self {
-        let (mut run, mut end) = (Vec::new(), Vec::new());
+        let mut run = Vec::new();
+        let mut end = Vec::new();
         for part in parts.into_iter().filter(|part| (part.session, part.index) == (self.session, self.index)) {
             run.extend(part.run);
             end.extend(part.end);

@@ -14,7 +14,8 @@ const CYCLE_DAYS: u64 = 146_097;
 /// Date, time and zone as one word: `2026-11-30T12:03:04.120Z`.
 pub fn full(at: u64) -> String {
     // Jiff's calendar ends with the year 9999, but every number must have a text.
-    let (cycles, days) = (at / DAY / CYCLE_DAYS, at / DAY % CYCLE_DAYS);
+    let cycles = at / DAY / CYCLE_DAYS;
+    let days = at / DAY % CYCLE_DAYS;
     let date = EPOCH.saturating_add(Duration::from_millis(days * DAY));
     let year = u64::from(date.year().unsigned_abs()) + cycles * 400;
     format!("{year}-{:02}-{:02}T{}", date.month(), date.day(), time_of_day(at))

@@ -293,7 +293,8 @@ impl Worker {
             return self.stop_and_return_waiting();
         }
         self.end_progress(id);
-        let (id, error) = (id.to_owned(), error[..error.floor_char_boundary(MAX_FAILURE)].to_owned());
+        let id = id.to_owned();
+        let error = error[..error.floor_char_boundary(MAX_FAILURE)].to_owned();
         self.send(&match *consequence {
             Consequence::RetryAfter(after) => FromWorker::RetryAfter { id, error, after },
             other => FromWorker::Failed { id, error, retry: other == Consequence::Retry },

@@ -127,7 +127,8 @@ struct FollowUpFields {
 impl FollowUpFields {
     fn read(self) -> Result<FollowUp, String> {
         let payload = bytes("payload", self.payload, self.payload_base64, usize::MAX)?.unwrap_or_default();
-        let (id, headers) = (self.id.map(Into::into), self.headers.unwrap_or_default());
+        let id = self.id.map(Into::into);
+        let headers = self.headers.unwrap_or_default();
         let mut message = NewMessage { id, headers, payload };
         let has_reserved_header = message.has_key_or_expiry();
         if let Some(key) = self.key {

@@ -58,7 +58,8 @@ impl Lines {
             let Some(length) = self.bytes[self.scanned..].iter().position(|byte| *byte == b'\n') else {
                 return self.unfinished().then_some(Line::TooLong);
             };
-            let (from, end) = (self.from, self.scanned + length);
+            let from = self.from;
+            let end = self.scanned + length;
             (self.from, self.scanned) = (end + 1, end + 1);
             if self.skipped.take().is_some() {
                 continue;

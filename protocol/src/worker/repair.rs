@@ -3,7 +3,9 @@
 /// Replaces invalid UTF-8 and lone surrogates with U+FFFD, and escapes control characters inside strings.
 pub(super) fn strings(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line);
-    let (mut rest, mut repaired, mut in_string) = (&*line, String::with_capacity(line.len()), false);
+    let mut rest = &*line;
+    let mut repaired = String::with_capacity(line.len());
+    let mut in_string = false;
     while let Some(c) = rest.chars().next() {
         let (length, replacement) = match code_unit(rest) {
             Some(0xd800..0xdc00) if matches!(code_unit(&rest[6..]), Some(0xdc00..0xe000)) => (12, None),

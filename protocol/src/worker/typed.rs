@@ -63,7 +63,8 @@ impl Worker {
         S: Default + Serialize + DeserializeOwned,
         R: Serialize,
     {
-        let (handler, progress) = (&handler, &self.progress());
+        let handler = &handler;
+        let progress = &self.progress();
         let handle_one = move |delivery: Delivery| async move {
             handle(handler, delivery, Some(progress.clone())).await.map(|(_, effects)| effects)
         };
@@ -180,7 +181,8 @@ where
     let state: S = read_state(state.as_ref())?;
     // The stored bytes may be formatted differently, so the comparison uses the state as this type writes it.
     let before = to_json("the state", &state)?;
-    let (redelivered, follow_ups) = (details.redelivered, RefCell::default());
+    let redelivered = details.redelivered;
+    let follow_ups = RefCell::default();
     let mut message =
         Incoming { body, state, key, id, attempt, redelivered, headers, follow_ups, is_state_deleted: false, progress };
 

@@ -78,7 +78,9 @@ impl Delivery {
         let mut fields = LineFields::parse(line)?;
         let details =
             MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
-        let (key, text, base64) = (fields.key.take(), fields.state.take(), fields.state_base64.take());
+        let key = fields.key.take();
+        let text = fields.state.take();
+        let base64 = fields.state_base64.take();
         Ok(match ToWorker::of(fields)? {
             ToWorker::Message(message) => {
                 Ok(Self { message, details, key: effects::field("key", key)?, state: effects::state(text, base64)? })
@@ -179,9 +181,11 @@ impl ToWorker {
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
-                let (attempt, life) = (attempt.ok_or(missing("attempt"))?, life.ok_or(missing("life"))?);
+                let attempt = attempt.ok_or(missing("attempt"))?;
+                let life = life.ok_or(missing("life"))?;
                 let id = id.ok_or(missing("id"))?;
-                let (payload, headers) = (payload.unwrap_or_default(), headers.unwrap_or_default());
+                let payload = payload.unwrap_or_default();
+                let headers = headers.unwrap_or_default();
                 Ok(Self::Message(Message { id, attempt, life, payload, headers }))
             }
             Some("stop") => Ok(Self::Stop),
@@ -246,14 +250,16 @@ impl FromWorker {
             Some("progress") => Ok(Self::Progress { id: id.ok_or(missing("id"))? }),
             Some("done") => {
                 let most = if drop_large_reply == Some(true) { usize::MAX } else { MAX_PAYLOAD };
-                let (ids, reply) = (some(id, ids)?, bytes("reply", reply, reply_base64, most)?.map(cut));
+                let ids = some(id, ids)?;
+                let reply = bytes("reply", reply, reply_base64, most)?.map(cut);
                 if reply.is_some() && ids.len() > 1 {
                     return Err("a reply for several messages: expected one id".into());
                 }
                 Self::done(ids, reply, EffectFields { state, state_base64, delete_state, send })
             }
             Some("failed") => {
-                let (id, error) = (id.ok_or(missing("id"))?, error.unwrap_or_default());
+                let id = id.ok_or(missing("id"))?;
+                let error = error.unwrap_or_default();
                 Ok(match retry {
                     Some(false) => Self::Failed { id, error, retry: false },
                     Some(true) | None => Self::retry(id, error, retry_after_ms),

@@ -33,7 +33,8 @@ impl BackupWriter {
             return Err(io::Error::other(format!("the folder {} does not exist: create it first", folder.display())));
         }
         let temporary = NamedTempFile::with_prefix_in(".pando-backup-", folder).map_err(|error| {
-            let (folder, kind) = (folder.display(), error.kind());
+            let folder = folder.display();
+            let kind = error.kind();
             io::Error::other(format!("no file can be created in {folder} ({kind}): choose another folder"))
         })?;
         Ok(Self { temporary, path, encoder: BackupEncoder::default() })

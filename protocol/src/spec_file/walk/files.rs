@@ -41,7 +41,8 @@ impl From<EntryError> for String {
 impl SpecReader<'_> {
     pub fn files(&mut self, element: &Element, process: &mut ProcessSpec) {
         let items = self.array(element, "an array of paths such as [\"app.py\", \"templates\"]").unwrap_or_default();
-        let (mut files, mut packages) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut packages = Vec::new();
         for item in items {
             let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else { continue };
             let resolved = self.resolve_file(&entry, files.len());
@@ -125,7 +126,8 @@ impl SpecReader<'_> {
 
     /// The child has `earlier` files already.
     fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
-        let (from, to) = (entry.from.as_deref().unwrap_or_default(), entry.to.as_deref());
+        let from = entry.from.as_deref().unwrap_or_default();
+        let to = entry.to.as_deref();
         if let Some(PathMistake { problem, .. }) = to.and_then(PathMistake::of) {
             return Err(format!("{problem}: write a path below the child's own folder, such as to = \"bin/app\""));
         }

@@ -58,7 +58,8 @@ impl SpecReader<'_> {
             "notify" => (LivenessCheck::Notify, Duration::ZERO),
             _ => (LivenessCheck::Network(network?), TIMEOUT),
         };
-        let (every, timeout) = (every.unwrap_or(EVERY), timeout.unwrap_or(default_timeout));
+        let every = every.unwrap_or(EVERY);
+        let timeout = timeout.unwrap_or(default_timeout);
         let failures = failures.unwrap_or(FAILURES);
         member.process.alive = Some(Box::new(LivenessSpec { check, every, timeout, failures }));
         member.checks.alive_headers = headers;

@@ -19,7 +19,8 @@ pub(in crate::spec_file) fn is_job_key(name: &str) -> bool {
 impl SpecReader<'_> {
     /// Makes a child with `cron` or `job = true` a job. `is_readable` says whether its keys were read without a mistake.
     pub fn complete_job(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys, is_readable: bool) {
-        let (cron, keys) = (fields.get("cron"), std::mem::take(&mut member.job));
+        let cron = fields.get("cron");
+        let keys = std::mem::take(&mut member.job);
         let is_job = cron.is_some() || keys.job == Some(true);
         // If a key had a mistake, it may be the missing `cron` or `job`. Then only that mistake is reported.
         let given = |names: &'static [&'static str]| {
@@ -48,7 +49,9 @@ impl SpecReader<'_> {
         if fields.get("restart").is_none() {
             member.restart = Restart::Temporary;
         }
-        let (schedule, timeout, retries) = (cron.map(|_| keys.schedule), keys.timeout, keys.retries);
+        let schedule = cron.map(|_| keys.schedule);
+        let timeout = keys.timeout;
+        let retries = keys.retries;
         member.process.job = Some(Box::new(JobSpec { schedule, timeout, retries, scheduled_for: None }));
     }
 }

@@ -37,7 +37,8 @@ impl SpecReader<'_> {
     /// Returns the variables with values, and those with files.
     pub fn environment(&mut self, element: &Element) -> Option<[BTreeMap<String, String>; 2]> {
         let fields = self.table(element, "a table of texts such as { GREETING = \"hello\" }")?;
-        let (mut environment, mut files) = (BTreeMap::new(), BTreeMap::new());
+        let mut environment = BTreeMap::new();
+        let mut files = BTreeMap::new();
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
             let is_misplaced =

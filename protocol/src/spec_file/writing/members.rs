@@ -220,7 +220,8 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         parameters.map(|(name, default)| default.as_ref().map_or(name.clone(), |value| format!("{name}={value}")));
     let place =
         vec![("require", texts(&place.require)), ("prefer", texts(&place.prefer)), ("spread", json!(place.spread))];
-    let (limits, run_as) = (spec.resource_limits(), run_as.as_deref().cloned().unwrap_or_default());
+    let limits = spec.resource_limits();
+    let run_as = run_as.as_deref().cloned().unwrap_or_default();
     let mut keys = vec![
         ("image", image.as_ref().map(|image| table(archive(spec, &image.archive))).into()),
         ("command", command(program)),

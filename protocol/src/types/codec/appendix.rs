@@ -71,7 +71,8 @@ impl<'de> Appendix<'de> {
             Some(both.split_at(both.len().checked_sub(u32::from_le_bytes(*length) as usize)?))
         });
         let (value, mut rest) = parts.ok_or_else(|| CodecError::malformed("the added fields are cut off"))?;
-        let (mut columns, mut last) = (Vec::new(), None);
+        let mut columns = Vec::new();
+        let mut last = None;
         while !rest.is_empty() {
             let (number, is_demand, cells) = take(&mut rest).map_err(CodecError::malformed)?;
             if last.replace(number) >= Some(number) {

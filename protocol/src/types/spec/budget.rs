@@ -64,7 +64,8 @@ fn is_restarted(child: &ChildSpec) -> bool {
 /// The most consecutive restarts, up to `enough`, that fit into less than `within`.
 fn restarts_within(enough: u32, within: Duration, backoff: &Backoff) -> u32 {
     let sums = Sums::of(backoff, enough);
-    let (mut fits, mut too_many) = (0, enough + 1);
+    let mut fits = 0;
+    let mut too_many = enough + 1;
     while fits + 1 < too_many {
         let middle = fits.midpoint(too_many);
         if sums.least(middle) < within {
@@ -103,7 +104,8 @@ impl Sums {
             if resets >= least {
                 break;
             }
-            let (length, longer) = (restarts / rows, restarts % rows);
+            let length = restarts / rows;
+            let longer = restarts % rows;
             let short = self.first(length).saturating_mul(rows - longer);
             let long = self.first(length + 1).saturating_mul(longer);
             least = least.min(resets.saturating_add(short).saturating_add(long));

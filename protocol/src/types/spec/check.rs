@@ -226,7 +226,8 @@ impl Check {
     fn backoff(&mut self, at: &Path, backoff: &Backoff) {
         let Backoff { base, cap, factor, jitter, reset_after } = backoff;
         if *base < MIN_BACKOFF {
-            let (base, least) = (Written(*base), Written(MIN_BACKOFF));
+            let base = Written(*base);
+            let least = Written(MIN_BACKOFF);
             let what = format!("{base} is too short: at least {least}, so that no restart loop is tight");
             self.refuse(at, "backoff.base", what);
         }

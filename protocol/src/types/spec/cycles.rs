@@ -22,7 +22,9 @@ const SHOWN: usize = 12;
 pub fn find_cycle<'s>(spec: &'s TreeSpec, other: impl Fn(&TreeName) -> Option<&'s TreeSpec>) -> Option<SpecMistake> {
     let after = &spec.policies.after;
     after.keys().next()?;
-    let (mut waits, mut seen, mut trees) = (Waits::new(), BTreeSet::from([spec.name.clone()]), vec![spec]);
+    let mut waits = Waits::new();
+    let mut seen = BTreeSet::from([spec.name.clone()]);
+    let mut trees = vec![spec];
     while let Some(tree) = trees.pop() {
         add_supervisor(&Path::root(&tree.name), &tree.root, &mut waits);
         for (at, dependencies) in &tree.policies.after {
@@ -55,7 +57,8 @@ fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
     let mut earlier = None;
     for child in &spec.children {
         let path = at.child(&child.id);
-        let (starts, is_ready) = (Milestone::Starts(path.clone()), Milestone::IsReady(path.clone()));
+        let starts = Milestone::Starts(path.clone());
+        let is_ready = Milestone::IsReady(path.clone());
         let in_order = earlier.replace(is_ready.clone()).filter(|_| spec.strategy.is_group());
         waits.entry(starts.clone()).or_default().extend(in_order.into_iter().chain([Milestone::Starts(at.clone())]));
         waits.entry(is_ready.clone()).or_default().push(starts);
@@ -70,8 +73,10 @@ fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
 
 /// A depth-first search with its own stack, because a chain of dependencies can be very long.
 fn search(waits: &Waits, starts: Vec<Milestone>) -> Option<Vec<Path>> {
-    let (mut entered, mut left) = (BTreeSet::new(), BTreeSet::new());
-    let (mut trail, mut untried) = (Vec::new(), vec![starts.iter()]);
+    let mut entered = BTreeSet::new();
+    let mut left = BTreeSet::new();
+    let mut trail = Vec::new();
+    let mut untried = vec![starts.iter()];
     loop {
         match untried.last_mut()?.next() {
             None => {

@@ -52,7 +52,8 @@ pub struct UpdatePolicy {
 
 impl Default for UpdatePolicy {
     fn default() -> Self {
-        let (healthy_for, within) = (Duration::from_secs(10), Duration::from_secs(300));
+        let healthy_for = Duration::from_secs(10);
+        let within = Duration::from_secs(300);
         Self { at_once: 1, healthy_for, within, otherwise: Otherwise::Halt, extra: 0 }
     }
 }
@@ -166,7 +167,8 @@ fn mistake_about_spares(work: &Work, extra: u32, is_own: bool) -> Option<String>
 
 impl UpdatePolicy {
     fn mistake(&self) -> Option<(&'static str, String)> {
-        let (healthy_for, within) = (Written(self.healthy_for), Written(self.within));
+        let healthy_for = Written(self.healthy_for);
+        let within = Written(self.within);
         if self.at_once == 0 {
             Some(("update.at_once", "zero: an update replaces at least 1 process at a time".into()))
         } else if self.extra > MAX_EXTRA {

@@ -67,7 +67,8 @@ impl ServiceSpec {
 
 impl Default for ServiceSpec {
     fn default() -> Self {
-        let (wait, drain) = (Duration::from_secs(10), Duration::from_secs(5));
+        let wait = Duration::from_secs(10);
+        let drain = Duration::from_secs(5);
         Self { address: Ipv4Addr::LOCALHOST.into(), port: 0, to: None, wait, drain }
     }
 }

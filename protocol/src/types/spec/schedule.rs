@@ -77,7 +77,8 @@ impl TreeSpec {
         };
         let mailboxes: BTreeSet<Path> =
             self.children().into_iter().filter(|(_, child)| has_mailbox(&child.work)).map(|(path, _)| path).collect();
-        let (mut mistakes, mut count) = (Vec::new(), 0);
+        let mut mistakes = Vec::new();
+        let mut count = 0;
         for (at, schedules) in &self.policies.schedules {
             let mut refuse = |what| mistakes.push(SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what });
             count += schedules.len();

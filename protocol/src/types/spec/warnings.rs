@@ -47,7 +47,8 @@ impl TreeSpec {
     /// Warns if an update would time out although the process gets ready within its own `ready.within`.
     fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
-        let (policy, ready) = (self.policies.update_of(&at)?, spec.ready.within()?);
+        let policy = self.policies.update_of(&at)?;
+        let ready = spec.ready.within()?;
         let what = format!(
             "allows {}, but an update gives a new process only {} to be ready and then healthy for {}: raise update.within",
             Written(ready),
@@ -201,7 +202,8 @@ fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Optio
 
 fn attempts(mailbox: &MailboxSpec) -> Option<String> {
     (mailbox.max_attempts == Attempts::Unlimited).then(|| {
-        let (first, longest) = (Written(mailbox.retry_after(1)), Written(mailbox.retry_after(u32::MAX)));
+        let first = Written(mailbox.retry_after(1));
+        let longest = Written(mailbox.retry_after(u32::MAX));
         format!(
             "\"unlimited\": a message that always kills its worker is retried until it is purged, and kills a worker \
              each time; the delay between attempts grows from {first} to {longest}"

@@ -75,7 +75,8 @@ impl NodeClient {
                 ))
             })
         };
-        let (socket, secret) = (read(SOCKET_VARIABLE)?, read(SECRET_VARIABLE)?);
+        let socket = read(SOCKET_VARIABLE)?;
+        let secret = read(SECRET_VARIABLE)?;
         Self::connect_to(&socket, &secret).await
     }
 

@@ -213,7 +213,8 @@ impl MessageFields {
     fn encode(mut message: NewMessage) -> Result<Self, String> {
         let (key, expiry) = message.take_key_and_expiry()?;
         let (payload, payload_base64) = encode_bytes(&message.payload);
-        let (id, headers) = (message.id.as_deref().map(String::from), message.headers);
+        let id = message.id.as_deref().map(String::from);
+        let headers = message.headers;
         let headers = (!headers.is_empty()).then_some(headers);
         Ok(Self { payload, payload_base64, key, id, headers, expires_ms: expiry.map(millis) })
     }

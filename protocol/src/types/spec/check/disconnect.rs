@@ -31,7 +31,8 @@ impl Check {
         if let OnDisconnect::StopAfter(time) = choice {
             self.time(at, "on_disconnect.stop_after", time);
             if time < MIN_STOP_AFTER {
-                let (time, least) = (Written(time), Written(MIN_STOP_AFTER));
+                let time = Written(time);
+                let least = Written(MIN_STOP_AFTER);
                 let what = format!("{time} is too short: at least {least}, so that one late renewal stops nothing");
                 self.refuse(at, "on_disconnect.stop_after", what);
             }

@@ -78,7 +78,8 @@ impl Check {
         let root = Path::root(&tree.name);
         self.time(&root, "abandon_after", time);
         if time < MIN_ABANDON_AFTER {
-            let (time, least) = (Written(time), Written(MIN_ABANDON_AFTER));
+            let time = Written(time);
+            let least = Written(MIN_ABANDON_AFTER);
             self.refuse(
                 &root,
                 "abandon_after",

@@ -134,7 +134,8 @@ impl Check {
         self.ready_within(at, within);
         self.time(at, "ready.interval", interval);
         if interval < MIN_BACKOFF {
-            let (interval, least) = (Written(interval), Written(MIN_BACKOFF));
+            let interval = Written(interval);
+            let least = Written(MIN_BACKOFF);
             self.refuse(at, "ready.interval", format!("{interval} is too short: at least {least}"));
         }
     }
