@@ -5,9 +5,10 @@
 //!
 //! | Layer | Modules |
 //! | --- | --- |
-//! | 5. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
-//! | 4. Requests and answers | `message` |
-//! | 3. Their contents | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `trouble`, `session`, `view`, `deploy` |
+//! | 6. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
+//! | 5. Requests and answers | `message` |
+//! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `deploy` |
+//! | 3. Parts of requests | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `trouble` |
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
 //! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
 //!
