@@ -1,4 +1,5 @@
-//! Refuses a change before it enters the log if a voter has no memory for it. Afterwards every voter would have to apply it.
+//! Refuses a write before it enters the log if a voter has no memory for it. Once the write is in the log, every voter
+//! must apply it.
 
 mod capacities;
 
@@ -21,7 +22,7 @@ use pando_supervision::tree::revert::spec_to_restore;
 
 pub use self::capacities::{Capacities, MEMBER_BYTES, weight};
 
-/// Decides on the writes that wait for the next entry. All earlier entries must be applied.
+/// Checks the memory for the writes that wait for the next log entry. All earlier entries must be applied.
 pub struct Admission<'a> {
     cluster: &'a Cluster,
     capacities: &'a Capacities,
@@ -31,15 +32,12 @@ pub struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
-    /// Nothing is admitted yet.
+    /// Begins the checks for one log entry.
     pub fn new(cluster: &'a Cluster, capacities: &'a Capacities) -> Self {
         Self { cluster, capacities, smallest: None, admitted: BTreeSet::new(), added: 0 }
     }
 
-    /// Counts a write in.
-    ///
-    /// # Errors
-    /// A voter has no memory for it.
+    /// Admits a write and adds its size to the total, or refuses it if a voter has no memory for it.
     pub fn admit(&mut self, write: &Write) -> Result<(), Rejection> {
         let growth = growth(self.cluster, &write.change);
         if growth == 0 {
@@ -96,7 +94,8 @@ fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
     weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS
 }
 
-/// The bytes that a change adds to the state. It is 0 if the rules refuse the change for a better reason.
+/// The bytes that a change adds to the state. The result is 0 if the rules will refuse the change anyway, because their
+/// error is more helpful.
 fn growth(cluster: &Cluster, change: &Change) -> u64 {
     let more =
         |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
@@ -125,11 +124,12 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         Operation::Revert { tree, to, .. } => of_revert(tree, to),
         Operation::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. }) => of_revert(tree, *to),
         Operation::Restore(step) => match &step.action {
-            // The number comes from a file, and must not overflow a sum.
+            // The size comes from a backup file, so it is capped to keep later sums from overflowing.
             RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
             RestoreAction::Add { .. } | RestoreAction::Finish { .. } => 0,
             RestoreAction::Tree(_, TreeStep::Begin { .. }) => 0,
-            // The size of the tree shows only while it arrives. A mailbox states its size before its messages follow.
+            // The size of a restored tree is not known in advance, so count the part that has arrived. A mailbox states
+            // its size before its messages follow.
             RestoreAction::Tree(..) => cluster.restore.as_ref().map_or(0, |restore| {
                 let staged = &restore.staged;
                 staged.members.len() as u64 * MEMBER_BYTES + staged.mail.values().map(|one| one.bytes).sum::<u64>()
@@ -164,12 +164,12 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
     }
 }
 
-/// The most members that a supervisor can stand for, itself included.
+/// The largest number of members that the subtree of a supervisor can have, including the supervisor itself.
 pub fn members(supervisor: &SupervisorSpec) -> u64 {
     count_members(supervisor, true)
 }
 
-/// The same without the children of templates, which take memory only once they are spawned.
+/// Works like [`members`], but leaves out the children of templates, which take memory only once they are spawned.
 fn fixed_members(supervisor: &SupervisorSpec) -> u64 {
     count_members(supervisor, false)
 }
@@ -184,12 +184,12 @@ fn count_members(supervisor: &SupervisorSpec, with_spawned: bool) -> u64 {
     1 + below.sum::<u64>()
 }
 
-/// So many bytes of messages are taken even if memory is short, so that work goes on. Trees may exceed the capacity by as much, so that
-/// an operator can add workers to a full cluster.
+/// The bytes of messages that the cluster accepts even if memory is short, so that work continues. Trees may exceed the
+/// capacity by the same amount, so that an operator can add workers to a full cluster.
 const ALWAYS: u64 = 2 << 20;
-/// A spec may always grow by so many bytes: the edit may be what ends the shortage.
+/// The bytes by which a spec may always grow. A small edit may be exactly the change that ends a memory shortage.
 const SMALL_EDIT: u64 = 4 << 10;
-/// What a header takes in memory beside its text.
+/// The bytes that a message header takes in memory, in addition to its text.
 const HEADER_BYTES: u64 = 128;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! The handle by which the other rooms reach the replicated state: propose, prove, watch.
+//! The handle through which the rest of the node proposes commands, proves leadership and watches the replicated state.
 //!
-//! The raft room answers it; nobody else names openraft's Raft. A node that is an agent has none.
+//! The tasks in [`crate::raft`] serve the handle, so its users never call openraft. An agent has no such handle.
 
 mod node_changes;
 mod published;
@@ -27,66 +27,66 @@ use crate::instruments::Instruments;
 use crate::storage::format::StoredMembership;
 pub use crate::storage::retention::OnDisk;
 
-/// Proposals that may wait for the proposer; more wait in their callers.
+/// The capacity of each queue to the proposer. If a queue is full, its callers wait.
 const PROPOSALS_WAITING: usize = 8_192;
-/// Changes of members that may wait for the one before.
+/// The number of membership changes that may wait while an earlier one is in progress.
 const CHANGES_WAITING: usize = 16;
-/// Proofs that may wait to be taken up.
+/// The capacity of the queue of requests for a proof of leadership.
 const PROOFS_WAITING: usize = 4_096;
-/// Questions about Raft that may wait for their answers.
+/// The capacity of the queue of [`RaftQuestion`]s.
 const QUESTIONS_WAITING: usize = 64;
 
-/// Propose, prove, watch. Cheap to clone.
+/// The handle to the replicated state of a voter. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Control {
-    /// This node.
+    /// The name of this node.
     pub own: NodeName,
-    /// Where commands go.
+    /// The queue to the proposer for all commands except new messages.
     proposals: mpsc::Sender<Proposal>,
-    /// Where messages for mailboxes go.
+    /// The queue to the proposer for new messages to mailboxes.
     pub mail: MailLane,
-    /// Where proofs of leadership are asked for.
+    /// The queue of requests for a proof of leadership.
     proofs: mpsc::Sender<ProofRequest>,
-    /// The proof that is enough for writes.
+    /// Checks whether a majority has recently answered this leader, which is proof enough for a write.
     is_followed: IsFollowed,
-    /// Where questions about Raft itself go.
+    /// The queue of requests that list members or transfer leadership.
     questions: mpsc::Sender<RaftQuestion>,
-    /// Where changes of who takes part in Raft go.
+    /// The queue of requests that change the members of the Raft group.
     changes: mpsc::Sender<ChangeRequest>,
-    /// The state, published after each entry and before its proposer is answered.
+    /// The replicated state. It is published after each entry, before the entry's proposer gets its answer.
     pub published: watch::Receiver<Published>,
-    /// Who leads, as this node knows it.
+    /// The current leader and this node's role, as far as this node knows them.
     pub leadership: watch::Receiver<Leadership>,
     /// Signals the changes of the state that concern one node.
     pub node_changes: NodeChanges,
-    /// What happens.
+    /// The events of the entries that this voter applies.
     pub events: EventFeed,
-    /// How long this voter's own work takes.
+    /// The durations of this voter's commits, syncs and snapshots, for the metrics.
     pub instruments: Instruments,
-    /// What this voter keeps on disk.
+    /// The sizes of this voter's log and snapshot.
     pub on_disk: watch::Receiver<OnDisk>,
-    /// Which program each node runs.
+    /// The build of Pando that each node runs.
     pub builds: Builds,
-    /// Where the services run, as of the last time that this voter led.
+    /// The routing table of the services. This voter updates it only while it leads.
     pub routes: watch::Sender<Arc<RoutingTable>>,
 }
 
-/// The other ends of the channels in a [`Control`].
+/// The ends of a [`Control`]'s channels that the Raft tasks serve.
 #[derive(Debug)]
 pub struct ControlEnds {
-    /// The commands.
+    /// Receives all commands except new messages.
     pub proposals: mpsc::Receiver<Proposal>,
-    /// The messages for mailboxes.
+    /// Receives the commands that send messages to mailboxes.
     pub mail: mpsc::Receiver<Proposal>,
-    /// The requests for proofs of leadership.
+    /// Receives the requests for a proof of leadership.
     pub proofs: mpsc::Receiver<ProofRequest>,
-    /// The questions about Raft.
+    /// Receives the requests that list members or transfer leadership.
     pub questions: mpsc::Receiver<RaftQuestion>,
-    /// The changes of members.
+    /// Receives the requests that change the members.
     pub changes: mpsc::Receiver<ChangeRequest>,
-    /// Publishes who leads.
+    /// Publishes the current leader and this node's role.
     pub leadership: watch::Sender<Leadership>,
-    /// Publishes what is on disk.
+    /// Publishes the sizes of the log and the snapshot.
     pub on_disk: watch::Sender<OnDisk>,
 }
 
@@ -95,18 +95,20 @@ pub struct ControlEnds {
 pub struct Proposal {
     /// The command.
     pub command: Command,
-    /// The length of its encoding.
+    /// The length of the encoded command, in bytes.
     pub bytes: usize,
-    /// The only leadership of this node, by [`Leadership::round`], in which it may be written; `None`: in any.
+    /// The [`Leadership::round`] in which the command may be written. `None` allows any epoch.
     pub round: Option<u64>,
-    /// Where its outcome goes, once it is applied here.
+    /// Receives the outcome of the command, once this node has applied it.
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
-    /// Its share of the room for messages, results or other writes. The proposal holds it until it is answered or dropped.
+    /// The proposal's share of a byte budget of the [`MailLane`]. It is released when the proposal is answered or
+    /// dropped.
     pub room: Option<OwnedSemaphorePermit>,
 }
 
 impl Proposal {
-    /// A proposal and the receiver of its outcome. The caller's thread measures the command, which spares the proposer.
+    /// Creates a proposal and the receiver of its outcome. The command is measured here, on the caller's thread, to
+    /// save the proposer that work.
     pub fn new(command: Command, round: Option<u64>) -> (Self, oneshot::Receiver<Result<Outcome, NotProposed>>) {
         // The proposer refuses a command that cannot be encoded as too large.
         let bytes = pando_protocol::codec::encoded_length(&command).unwrap_or(usize::MAX);
@@ -114,22 +116,25 @@ impl Proposal {
         (Self { command, bytes, round, reply, room: None }, outcome)
     }
 
-    /// Whether it puts messages into a mailbox: it goes behind all that does not.
+    /// Whether the command sends messages to a mailbox. The proposer writes such commands after all others.
     pub fn is_message(&self) -> bool {
         mail_bytes(&self.command).is_some()
     }
 
-    /// Whether it is a write whose caller has given up. Nobody needs to wait for other commands.
+    /// Whether the command is a client's write whose caller has given up. Other commands must be written even if nobody
+    /// waits for their outcome.
     pub fn is_abandoned(&self) -> bool {
         matches!(self.command, Command::Write(_)) && self.reply.is_closed()
     }
 }
 
-/// The lane of messages beside the one of all other commands, so that supervision never queues behind mail (`docs/design.md#mailboxes`): at
-/// most 8 MiB of it are in flight; more waits in those who send.
+/// A separate queue to the proposer for new messages, so that supervision never waits behind mail (see
+/// `docs/design.md#mailboxes`). It also holds the byte budgets of proposals. At most 8 MiB of messages and settlements
+/// are in flight, and further senders wait.
 ///
-/// What runners say of messages keeps its place among all that they say, so it goes where that goes. Its room is one of its own:
-/// no runner waits behind all who send, and all of them together keep little before an exit.
+/// Settlements use the ordinary queue, because they must stay in order with the other observations of their runner.
+/// They have a budget of their own, so that a runner never waits behind the senders of messages. That budget is small,
+/// so that the report of an exit never waits behind many settlements.
 #[derive(Debug, Clone)]
 pub struct MailLane {
     sender: mpsc::Sender<Proposal>,
@@ -139,66 +144,66 @@ pub struct MailLane {
 }
 
 impl MailLane {
-    /// A lane, and its other end.
+    /// Creates the queue and its receiver.
     pub(crate) fn new() -> (Self, mpsc::Receiver<Proposal>) {
         let (sender, receiver) = mpsc::channel(PROPOSALS_WAITING);
         let (room, settled_room) = (Arc::new(Semaphore::new(MAIL_ROOM)), Arc::new(Semaphore::new(SETTLED_ROOM)));
         (Self { sender, room, settled_room, change_room: Arc::new(Semaphore::new(CHANGE_ROOM)) }, receiver)
     }
 
-    /// The bytes that are on their way, to a KiB.
+    /// The bytes of the messages and settlements that are in flight. Each proposal is rounded up to whole KiB.
     fn bytes(&self) -> u64 {
         let taken = (MAIL_ROOM + SETTLED_ROOM)
             .saturating_sub(self.room.available_permits() + self.settled_room.available_permits());
         taken as u64 * MAIL_PIECE
     }
 
-    /// Sends messages on their way, once there is room for them.
+    /// Queues a proposal with `bytes` of messages, once the budget for messages allows it.
     pub async fn send(&self, mut proposal: Proposal, bytes: u64) {
         proposal.room = room_in(&self.room, bytes, MAIL_ROOM).await;
         _ = self.sender.send(proposal).await;
     }
 
-    /// Waits for room for what a runner says of messages.
+    /// Reserves `bytes` of the budget for settlements, and waits if that is used up.
     pub fn settled_room(&self, bytes: u64) -> impl Future<Output = Option<OwnedSemaphorePermit>> + Send + use<> {
         let room = self.settled_room.clone();
         async move { room_in(&room, bytes, SETTLED_ROOM).await }
     }
 }
 
-/// Room for so many bytes; all of it for what is larger.
+/// Reserves `bytes` of a budget that has `most` permits. A larger request takes the whole budget.
 async fn room_in(room: &Arc<Semaphore>, bytes: u64, most: usize) -> Option<OwnedSemaphorePermit> {
     let pieces = usize::try_from(bytes.div_ceil(MAIL_PIECE)).unwrap_or(most).clamp(1, most);
-    // It is never closed.
+    // The semaphore is never closed, so this cannot fail.
     room.clone().acquire_many_owned(u32::try_from(pieces).unwrap_or(u32::MAX)).await.ok()
 }
 
-/// The room for messages is counted in pieces of so many bytes.
+/// The bytes that one permit of a budget stands for.
 const MAIL_PIECE: u64 = 1 << 10;
-/// Room for messages that are sent: 5 MiB, more than goes into one entry. Together with the other one: 8 MiB.
+/// The budget for new messages, in KiB. These 5 MiB are more than fit into one log entry.
 const MAIL_ROOM: usize = 5 << 10;
-/// Room for what is said of messages: 3 MiB, three of a runner's largest words.
+/// The budget for settlements, in KiB. These 3 MiB hold three of the largest batches that a runner sends.
 const SETTLED_ROOM: usize = 3 << 10;
-/// Room for all other writes of clients: 8 MiB. Further ones wait in their callers, where they count against the memory limit,
-/// and they vanish if their callers give up.
+/// The budget for all other writes of clients, in KiB. Further writes wait in their callers. There they count against
+/// the memory limit, and they are dropped if the caller gives up.
 const CHANGE_ROOM: usize = 8 << 10;
 
-/// A question whether this node leads now.
+/// A request for a proof that this node still leads.
 #[derive(Debug)]
 pub struct ProofRequest {
-    /// How soon the proof must be had.
+    /// The kind of proof that the caller needs.
     pub urgency: Urgency,
-    /// Answered *true* once a round that began after the question proved that a majority follows, and everything committed
-    /// before it is applied here; *false* where that cannot be had.
+    /// Receives `true` once a majority has answered a round of heartbeats that began after the request, and this node
+    /// has applied the entries that the kind of proof requires. Receives `false` if the proof fails.
     pub reply: oneshot::Sender<bool>,
 }
 
-/// Tells whether a majority has answered this leader of late. A write asks it without waking Raft's thread.
+/// Checks whether a majority has recently answered this leader. A write can use it without waking Raft's thread.
 #[derive(Clone)]
 pub struct IsFollowed(Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl IsFollowed {
-    /// One that asks this function.
+    /// Creates a check that calls this function.
     pub fn by(look: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(look))
     }
@@ -210,60 +215,65 @@ impl fmt::Debug for IsFollowed {
     }
 }
 
-/// How soon a proof must be had.
+/// A kind of proof that this node still leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// By the next regular heartbeat round, which serves all who wait: for beats. Entries of this leader may not be applied yet.
+    /// A majority answers the next regular round of heartbeats, which serves all waiting requests. Beats use this
+    /// proof. The newest entries of this leader may not be applied yet.
     Regular,
-    /// Like [`Self::Regular`], but by a round of its own: for the beats of a large cluster.
+    /// Like [`Self::Regular`], but the leader starts a round of heartbeats at once. The beats of a large cluster use
+    /// this proof.
     Prompt,
-    /// By a round of its own, now: for reads.
+    /// A majority answers a round of heartbeats that starts at once, and all committed entries are applied. Reads use
+    /// this proof.
     Now,
-    /// By what a majority answered of late, or else by a round of its own: for writes. They need no proof to be right, only one
-    /// that tells a leader which has lost its majority to refuse, so that nobody has to wonder what became of them.
+    /// A majority has answered recently. If it has not, this works like [`Self::Now`]. Writes use this proof, although
+    /// they are safe without one. It makes a leader without a majority refuse a write, instead of leaving the outcome
+    /// unknown.
     OfLate,
 }
 
-/// A question about Raft itself.
+/// A request that lists the members of the Raft group, or that transfers leadership.
 #[derive(Debug)]
 pub enum RaftQuestion {
-    /// The voters, and how far behind the leader each is.
+    /// Lists the voters, and how far each is behind the leader.
     Voters(oneshot::Sender<Vec<VoterRow>>),
-    /// The members, learners included.
+    /// Lists all members, including learners.
     Members(oneshot::Sender<Vec<MemberRow>>),
-    /// Moves leadership, from this node, to a voter or to the one whose log is furthest.
+    /// Transfers leadership from this node to another voter.
     Transfer {
-        /// To whom.
+        /// The new leader. `None` chooses the voter with the most complete log.
         to: Option<NodeName>,
-        /// The new leader, or why not and what to do.
+        /// Receives the name of the new leader, or an error message with advice.
         reply: oneshot::Sender<Result<NodeName, String>>,
     },
 }
 
-/// A change of who takes part in Raft, on its way to the leader's task for it.
+/// A request to the leader's membership task to add, promote or remove a member.
 #[derive(Debug)]
 pub struct ChangeRequest {
-    /// The change.
+    /// The requested change.
     pub change: MemberChange,
-    /// Whether anything was changed.
+    /// Receives whether the membership was changed, or the error.
     pub reply: oneshot::Sender<Result<bool, NotChanged>>,
 }
 
-/// Why the members are not as it was asked for.
+/// The reason why a membership change has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotChanged {
-    /// This node does not lead, or not any more: another one is to be asked.
+    /// This node does not lead, or no longer does. The caller should ask another node.
     #[error("this node does not lead")]
     NotLeader,
-    /// It may or may not have been changed, and may be asked again.
+    /// The membership may or may not have changed. The caller may repeat the request.
     #[error("the outcome of a change of members is not known: {0}")]
     Unknown(String),
-    /// Nothing was changed; why, and what to do.
+    /// The change was refused. The text says why, and what to do.
     #[error("{0}")]
     Refused(String),
 }
 
-/// The members of a stored membership, voters of both sides of a change under way; `None` before the first.
+/// The members of a stored membership, or `None` before the first one. During a change, the voters of both the old and
+/// the new configuration count as voters.
 pub fn members_of(stored: &StoredMembership) -> Option<Members> {
     let index = stored.log_id().as_ref()?.index;
     let membership = stored.membership();
@@ -275,7 +285,7 @@ pub fn members_of(stored: &StoredMembership) -> Option<Members> {
     Some(Members { index, members: membership.nodes().filter_map(member).collect() })
 }
 
-/// What a command weighs that puts messages into a mailbox; `None` for any other.
+/// The bytes of the messages that a command sends to a mailbox, or `None` if it is another kind of command.
 fn mail_bytes(command: &Command) -> Option<u64> {
     match command {
         Command::Write(write) if let Operation::Send { messages, .. } = write.change.operation() => {
@@ -296,42 +306,44 @@ fn mail_bytes(command: &Command) -> Option<u64> {
     }
 }
 
-/// Why a command has no outcome.
+/// The reason why a proposed command has no outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotProposed {
-    /// This node does not lead: nothing was written.
+    /// This node does not lead, so the command was not written.
     #[error("this node does not lead")]
     NotLeader,
-    /// Leadership was lost on the way: it may or may not be applied.
+    /// This node lost its leadership during the request. The command may or may not be applied.
     #[error("leadership was lost during the request")]
     Unknown,
 }
 
-/// Who leads, as this node knows it.
+/// The current leader and this node's role, as far as this node knows them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Leadership {
-    /// The leader. On a node that leads: `None` once no majority has answered it for twice the longest election
-    /// time-out, in which the others elect another one where they can.
+    /// The leader, if one is known. A leading node sets this to `None` once no majority has answered it for twice the
+    /// longest election timeout, because the other voters may have elected a new leader by then.
     pub leader: Option<Leader>,
-    /// The term.
+    /// The current Raft term.
     pub term: u64,
-    /// Whether this node leads *and* has applied the first entry of its own leadership. It may have lost its majority.
+    /// Whether this node leads and has applied the first entry of its own term. It may still have lost its majority.
     pub leads: bool,
-    /// Counts the leaderships of this node, so that two in a row are told apart.
+    /// The number of times that this process has become the leader. It tells two consecutive leaderships apart.
     pub round: u64,
-    /// Whether this node is a voter, or will be one once the cluster begins. One that is none (it waits to be added, it is a
-    /// learner, it was taken out) answers nothing from its own state: that may be old for good.
+    /// Whether this node is a voter, or will be one once the cluster is created. It is false for a learner, a removed
+    /// voter and a node that waits to be added. Such a node answers no request from its own state, which may stay
+    /// outdated forever.
     pub votes: bool,
-    /// Since when no leader is known: on a node that leads, when a majority answered it last.
+    /// The time since which no leader is known, or `None` if one is. On a leader that has lost its majority, it is the
+    /// time of that majority's last answer.
     pub without_since: Option<Instant>,
 }
 
-/// The leader.
+/// The name and the address of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its name.
+    /// The name of the leader.
     pub name: NodeName,
-    /// Where it answers.
+    /// The address of the leader, as `host:port`.
     pub address: String,
 }
 
@@ -380,12 +392,13 @@ impl Control {
         (control, ends)
     }
 
-    /// The state as of now.
+    /// A clone of the current state.
     pub fn cluster(&self) -> Cluster {
         self.published.borrow().cluster.clone()
     }
 
-    /// How many commands wait for the proposer, messages aside; and how many bytes of messages are on their way into the log.
+    /// Returns the number of commands that wait for the proposer, not counting new messages, and the bytes of the
+    /// messages and settlements that are in flight.
     pub fn waiting(&self) -> (u64, u64) {
         let proposals = PROPOSALS_WAITING.saturating_sub(self.proposals.capacity());
         (proposals as u64, self.mail.bytes())
@@ -396,8 +409,8 @@ impl Control {
         self.leadership.borrow().leads
     }
 
-    /// Waits until this node leads, and its state goes by rules of a lower version than `known`; gives that version. A state never
-    /// goes back to older rules, so that only another leadership can make it so again.
+    /// Waits until this node leads while the state follows an older version of the rules than `known`, and returns that
+    /// version. The version never goes back, so this checks again only when the leadership changes.
     pub async fn leads_by_rules_below(&self, known: u32) -> u32 {
         let mut leadership = self.leadership.clone();
         loop {
@@ -412,7 +425,7 @@ impl Control {
         }
     }
 
-    /// The leadership of this node, where it leads.
+    /// The epoch of this node's leadership, or `None` if it does not lead. See [`Leadership::round`].
     pub fn led_round(&self) -> Option<u64> {
         let leadership = self.leadership.borrow();
         leadership.leads.then_some(leadership.round)
@@ -423,7 +436,8 @@ impl Control {
         self.leadership.borrow().votes
     }
 
-    /// Sends a command to the proposer, in order, with the room that was had for it, and returns what will be its outcome.
+    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `room` is
+    /// the share of a byte budget that the caller has reserved for the command.
     pub async fn submit(
         &self,
         command: Command,
@@ -434,28 +448,25 @@ impl Control {
         outcome
     }
 
-    /// The same for a command that follows from what was seen in one leadership of this node: see [`Self::propose_in`].
+    /// Works like [`Self::propose_in`], but returns the receiver of the outcome instead of waiting for it.
     pub async fn submit_in(&self, round: u64, command: Command) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         self.send(command, Some(round)).await
     }
 
-    /// Sends a write to the proposer, behind what was sent before, and returns what will be its outcome.
+    /// Queues a client's write for the proposer, behind earlier ones, and returns the receiver of its outcome.
     pub async fn submit_write(&self, write: Write) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         self.send(Command::Write(write), None).await
     }
 
     /// Puts a command into the log and waits until it is applied here.
     ///
-    /// # Errors
-    /// [`NotProposed`]; *unknown* also where the node is about to stop.
+    /// If the node stops meanwhile, the error is [`NotProposed::Unknown`].
     pub async fn propose(&self, command: Command) -> Result<Outcome, NotProposed> {
         self.send(command, None).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
 
-    /// The same for a command that follows from what was seen in one leadership of this node, and is false in any other.
-    ///
-    /// # Errors
-    /// [`NotProposed::NotLeader`] where that leadership is over; else as [`Self::propose`].
+    /// Works like [`Self::propose`] for a command that is valid only in the leadership `round` of this node. If that
+    /// leadership is over, the error is [`NotProposed::NotLeader`].
     pub async fn propose_in(&self, round: u64, command: Command) -> Result<Outcome, NotProposed> {
         self.send(command, Some(round)).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
@@ -466,7 +477,7 @@ impl Control {
         if mail.is_none() && matches!(proposal.command, Command::Write(_)) {
             proposal.room = room_in(&self.mail.change_room, proposal.bytes as u64, CHANGE_ROOM).await;
         }
-        // A proposer that is gone drops the reply, and the receiver says so.
+        // If the proposer has ended, the reply channel is dropped, and the receiver reports that.
         match mail {
             Some(bytes) => self.mail.send(proposal, bytes).await,
             None => _ = self.proposals.send(proposal).await,
@@ -474,12 +485,12 @@ impl Control {
         outcome
     }
 
-    /// Whether this node leads now. See [`Urgency`] for what counts as proof.
+    /// Proves that this node still leads, and returns whether that succeeded. See [`Urgency`] for the kinds of proof.
     pub async fn prove(&self, urgency: Urgency) -> bool {
         (urgency == Urgency::OfLate && (self.is_followed.0)()) || self.ask_proof(urgency).await.await.unwrap_or(false)
     }
 
-    /// Asks for such a proof and returns what will be its answer; no answer is none.
+    /// Requests a proof of leadership, and returns the receiver of the result. A closed channel means "not proven".
     pub async fn ask_proof(&self, urgency: Urgency) -> oneshot::Receiver<bool> {
         let (reply, proven) = oneshot::channel();
         _ = self.proofs.send(ProofRequest { urgency, reply }).await;
@@ -500,20 +511,16 @@ impl Control {
         members.await.unwrap_or_default()
     }
 
-    /// Changes who takes part in Raft, as the leader: one change after the other. Says whether anything was changed.
-    ///
-    /// # Errors
-    /// [`NotChanged`].
+    /// Adds, promotes or removes a member of the Raft group, and returns whether the membership has changed. Only the
+    /// leader can do that, and it makes one change at a time.
     pub async fn change_members(&self, change: MemberChange) -> Result<bool, NotChanged> {
         let (reply, changed) = oneshot::channel();
         _ = self.changes.send(ChangeRequest { change, reply }).await;
         changed.await.unwrap_or_else(|_| Err(NotChanged::Unknown("the node is stopping".into())))
     }
 
-    /// Moves leadership from this node to `to`, or to the voter whose log is furthest.
-    ///
-    /// # Errors
-    /// Why not, and what to do.
+    /// Transfers leadership from this node to `to`, or else to the voter with the most complete log. Returns the new
+    /// leader, or an error message with advice.
     pub async fn transfer(&self, to: Option<NodeName>) -> Result<NodeName, String> {
         let (reply, moved) = oneshot::channel();
         _ = self.questions.send(RaftQuestion::Transfer { to, reply }).await;

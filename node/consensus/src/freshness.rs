@@ -1,12 +1,13 @@
-//! How fresh the state of this voter is: whether a leader with a majority confirms it.
+//! Tracks whether this voter's state is current, which means that a leader with a majority confirms it.
 //!
 //! ```text
-//!   health, metrics ── view() ──►  [api: keeps it]  ── a read that needs a proof ──► the leader, here or over there
-//!          stale reads ── seen() ──►  what was seen last
+//!   health, metrics ── view() ──► a task in the api crate ── a read with a proof ──► the leader
+//!   stale reads ────── seen() ──► the result of that task's last check
 //! ```
 //!
-//! Who leads, as Raft tells it, is no such word: a leader that lost its majority goes on taking itself for the leader, and its
-//! state stands still. Only the types and channels stand here; an agent has none, since it holds no state.
+//! It is not enough that Raft names a leader. A leader that has lost its majority still considers itself the leader,
+//! while its state stands still. This module has only the types and channels, and `pando_node_api` runs the checks. An
+//! agent holds no state, so it has no tracker.
 
 use std::time::Duration;
 
@@ -14,46 +15,46 @@ use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// Questions that may wait; more wait in their askers. One answer serves all that wait.
+/// The capacity of the queue of requests. If it is full, callers wait. One check answers all queued requests.
 const QUESTIONS_WAITING: usize = 64;
 
-/// What is known of how fresh the state is.
+/// The result of the last check of whether this voter's state is current.
 #[derive(Debug, Clone)]
 pub struct FreshnessView {
-    /// The leader, where one proved that a majority follows it when this was last tried, and all that was committed before is
-    /// applied here; `None` where nobody did.
+    /// The leader that confirmed the state in the last check, or `None` if that check failed. A check succeeds if the
+    /// leader proves that a majority follows it, and this voter has applied all entries that were committed before.
     pub leader: Option<NodeName>,
-    /// When the last try that had a proof began; before the first, when this node started.
+    /// The time at which the last successful check began. Before the first one, it is the start of this node.
     pub confirmed_at: Instant,
     /// Whether a leader has confirmed the state since this node started. Until then the state may be of any age.
     pub has_caught_up: bool,
 }
 
 impl FreshnessView {
-    /// For how long nobody has confirmed the state. Zero while somebody does.
+    /// The time since a leader last confirmed the state. It is zero if the last check succeeded.
     pub fn age(&self) -> Duration {
         if self.leader.is_some() { Duration::ZERO } else { self.confirmed_at.elapsed() }
     }
 }
 
-/// A way to ask. Cheap to clone.
+/// The handle for asking whether this voter's state is current. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct FreshnessTracker {
     questions: mpsc::Sender<oneshot::Sender<FreshnessView>>,
     seen: watch::Receiver<FreshnessView>,
 }
 
-/// The other end, for whoever keeps it.
+/// The ends of a [`FreshnessTracker`]'s channels, for the task that runs the checks.
 #[derive(Debug)]
 pub struct Upkeep {
-    /// Askers, each of whom is sent a view.
+    /// Receives the requests. Each request is the channel for its answer.
     pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView>>,
-    /// What was found last.
+    /// Publishes the result of the last check.
     pub seen: watch::Sender<FreshnessView>,
 }
 
 impl FreshnessTracker {
-    /// Both ends. Nothing is confirmed yet.
+    /// Creates the handle and the other ends of its channels. The state starts as unconfirmed.
     pub fn new() -> (Self, Upkeep) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
         let (found, seen) =
@@ -61,20 +62,21 @@ impl FreshnessTracker {
         (Self { questions: ask, seen }, Upkeep { questions, seen: found })
     }
 
-    /// The view now: by a proof, or one of the last few hundred milliseconds. Answers within a second.
+    /// Checks the state now, unless a check has ended within the last few hundred milliseconds. This returns within a
+    /// second.
     pub async fn view(&self) -> FreshnessView {
         let (reply, answer) = oneshot::channel();
         _ = self.questions.send(reply).await;
-        // Whoever keeps it is gone only when the node stops.
+        // The task that runs the checks ends only when the node stops.
         answer.await.unwrap_or_else(|_| FreshnessView { leader: None, ..self.seen() })
     }
 
-    /// What was found last, now and later.
+    /// Subscribes to the results of the checks.
     pub fn watch(&self) -> watch::Receiver<FreshnessView> {
         self.seen.clone()
     }
 
-    /// What was found last, at most some two seconds ago.
+    /// The result of the last check, which is at most about two seconds old.
     pub fn seen(&self) -> FreshnessView {
         self.seen.borrow().clone()
     }

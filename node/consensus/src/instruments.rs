@@ -1,6 +1,6 @@
-//! What a voter measures of its own work since it began, for `/metrics`: no replicated state knows how long something took.
+//! Measures the durations of a voter's own work for `/metrics`. The replicated state does not record durations.
 //!
-//! Handles: clones count in the same place.
+//! All types here are handles, so clones share their measurements.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,22 +8,23 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// The upper bounds of all histograms: from 50 µs, each twice the one before, to 1.6 s. An fsync takes 0.1 to 20 ms.
+/// The upper bound of the first bucket of each histogram, in seconds. The bounds double from 50 µs to 1.6 s, which
+/// covers an fsync of 0.1 to 20 ms.
 const FIRST_BUCKET: f64 = 0.000_05;
 const BUCKETS: u16 = 16;
 
-/// The instruments of a voter.
+/// The measurements of a voter.
 #[derive(Debug, Clone)]
 pub struct Instruments {
-    /// Of each entry that this node proposed: from handing it to Raft to its outcome, committed by a majority and applied here.
+    /// The time from proposing an entry on this node until it is committed and applied here.
     pub commit: Durations,
-    /// Of each append to the log: from handing it to the thread that writes to the end of the fsync that covers it.
+    /// The time from queueing an append for the storage thread until the end of its fsync.
     pub sync: Durations,
-    /// Of each entry: applying all its commands to the state.
+    /// The time for applying all commands of one entry to the state.
     pub apply: Durations,
-    /// Of each snapshot: writing and verifying it, beside all other work.
+    /// The time for writing and verifying a snapshot, which happens in the background.
     pub snapshot: Durations,
-    /// Moves while this leader is sending entries that take long to arrive.
+    /// A counter that rises while this leader makes progress on a slow transfer of entries.
     pub replication: Progress,
 }
 
@@ -40,33 +41,33 @@ impl Default for Instruments {
     }
 }
 
-/// A counter that shows whether slow work still moves.
+/// A counter that shows whether slow work still makes progress.
 #[derive(Debug, Clone, Default)]
 pub struct Progress(Arc<AtomicU64>);
 
 impl Progress {
-    /// Notes that the work has moved.
+    /// Records that the work has made progress.
     pub fn note(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often that was noted.
+    /// The number of times that progress was recorded.
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// How long something took, each time.
+/// A histogram of the durations of one kind of work.
 #[derive(Debug, Clone)]
 pub struct Durations(Histogram);
 
 impl Durations {
-    /// Notes one.
+    /// Records one duration.
     pub fn note(&self, took: Duration) {
         self.0.observe(took.as_secs_f64());
     }
 
-    /// What was noted, to be registered.
+    /// The histogram, for registering it as a metric.
     pub fn histogram(&self) -> Histogram {
         self.0.clone()
     }

@@ -6,19 +6,20 @@ use pando_protocol::spec::Missed;
 use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 use pando_supervision::{Cluster, Command};
 
-/// The schedules that one log entry moves on. The others follow in the next entries.
+/// The most schedules that one log entry advances. The others follow in the next entries.
 const STEPS_AT_ONCE: usize = 100;
 /// As in Vixie cron, a clock that goes back by more than three hours is taken as corrected. Otherwise one wrong date
 /// could silence a schedule for years.
 const CORRECTION_MILLIS: u64 = 3 * 3_600_000;
 
-/// The wall-clock time before which a new leader starts no cron job. Until then it may take dead nodes for alive, and a run
-/// that it gave to one of them would count as failed. The default holds nothing back.
+/// The wall-clock time before which a new leader starts no cron job. Until then the leader may consider a dead node
+/// alive, and a run on that node would count as failed. The default value delays nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobHold(pub u64);
 
 impl JobHold {
-    /// When the leader has to look at a schedule that is due at `due`. The wait never makes a schedule skip a time as missed.
+    /// When the leader should fire a schedule that is due at `due`. The delay is never so long that the schedule skips
+    /// this time as missed.
     fn release(self, cluster: &Cluster, due: u64, id: &ScheduleId) -> u64 {
         if !id.is_of_job || self.0 <= due {
             return due;
@@ -32,7 +33,7 @@ impl JobHold {
     }
 }
 
-/// When the first message or schedule is due.
+/// The wall-clock time at which the next scheduled message or schedule is due.
 pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
     let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due);
     for (due, id) in &cluster.timetable.by_due {
@@ -44,7 +45,7 @@ pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
     first
 }
 
-/// The command for what is due at the wall-clock time `now`, if anything is.
+/// The command that fires the messages and schedules that are due at the wall-clock time `now`, if there are any.
 pub fn due_command(
     cluster: &Cluster,
     now: u64,

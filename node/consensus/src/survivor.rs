@@ -11,25 +11,24 @@ use crate::storage::log::LogStore;
 
 /// A state with every entry of one voter's log.
 pub struct SurvivingState {
-    /// The state. Its counters skip the numbers that the other voters may have used since the last entry.
+    /// The rebuilt state. Its counters skip the numbers that the other voters may have used since the last entry.
     pub cluster: Cluster,
-    /// Says where the log ends, and what may be missing.
+    /// A warning for the operator that says where the log ends, and what may be missing.
     pub warning: String,
 }
 
 impl SurvivingState {
     /// Applies all entries after `applied` to the state of the voter `node`.
     ///
-    /// That includes entries which this voter does not know to be committed. The leader may have confirmed them to a client before
-    /// it told this voter.
+    /// That includes entries which this voter does not know to be committed. The leader may have confirmed them to a
+    /// client before this voter learned of the commit.
     ///
-    /// # Errors
-    /// The log is empty or cannot be read, or a leader changes it meanwhile.
+    /// This fails if the log is empty or unreadable, or if a leader changes it meanwhile.
     pub async fn of(node: &str, mut cluster: Cluster, applied: Option<LogId>, mut log: LogStore) -> Result<Self> {
         let end = log.extent().await?.last.map_or(0, |last| last + 1);
         let mut last = applied;
         let mut written = cluster.events.values().last().map_or(0, |event| event.wall);
-        // The applied entry is read only for its time. It may be gone from the log.
+        // Start at the last applied entry, unless it is purged. That entry is read only for its timestamp.
         let mut next =
             applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
         while next < end {

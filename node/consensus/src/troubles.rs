@@ -1,4 +1,4 @@
-//! Names the causes of trouble: slow disks, a log that does not move, wrong clocks and blocked networks.
+//! Detects and reports the causes of trouble: slow disks, a stalled log, wrong clocks and blocked networks.
 //!
 //! ```text
 //!   checks of this node ──► Troubles ──► the log, status, the dashboard, metrics
@@ -6,7 +6,7 @@
 //!                              ▼  │  reports to the voters, only while something is wrong
 //! ```
 //!
-//! Troubles stay out of the replicated log, because they matter most when that log does not move.
+//! Troubles are not stored in the replicated log, because they matter most when that log is stalled.
 
 pub mod clocks;
 pub mod local;
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 pub use self::clocks::WallClock;
 pub use self::ports::FailingNodes;
 
-/// The report of another node counts for this long. That node repeats it twice in this time.
+/// The report of another node is valid for this long. That node repeats it twice within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(6);
 
 /// A kind of trouble.
@@ -68,7 +68,7 @@ impl TroubleKind {
         Self::ALL.into_iter().find(|kind| kind.as_str() == trouble.kind)
     }
 
-    /// Its name in JSON, in metrics and in the log.
+    /// The name of this kind in JSON, in metrics and in the log.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::SlowDisk => "slow_disk",
@@ -96,7 +96,7 @@ impl TroubleKind {
     }
 }
 
-/// What this node has found, and what other nodes have reported to it. Clones share it.
+/// The troubles that this node has found, and those that other nodes have reported to it. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Troubles {
     /// The wall clock, compared with the clocks of the voters.
@@ -115,7 +115,8 @@ type Findings = BTreeMap<(TroubleKind, NodeName), String>;
 type Reports = BTreeMap<NodeName, (Instant, Vec<Trouble>)>;
 
 impl Troubles {
-    /// Replaces what this node has found of one kind with these nodes and messages. Logs each beginning and each end.
+    /// Replaces this node's own troubles of one kind with these nodes and messages. This logs each trouble that begins
+    /// or ends.
     pub fn set(&self, kind: TroubleKind, now: impl IntoIterator<Item = (NodeName, String)>) {
         let now: Findings = now.into_iter().map(|(node, message)| ((kind, node), message)).collect();
         self.found.send_if_modified(|found| {
@@ -132,7 +133,7 @@ impl Troubles {
         });
     }
 
-    /// Takes the report of another node in place of its last one.
+    /// Stores the report of another node, which replaces that node's previous report.
     pub fn take_report(&self, from: NodeName, troubles: Vec<Trouble>) {
         self.reports().insert(from, (Instant::now(), troubles));
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use self::sealed::Sealed;
 
-/// The type configuration of the node.
+/// The set of types with which Pando instantiates openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types;
 
@@ -24,21 +24,21 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, RaftId>;
 pub type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 /// A position in the log.
 pub type LogId = openraft::LogId<CommittedLeaderId>;
-/// A vote.
+/// A voter's vote for a candidate in one term.
 pub type Vote = openraft::impls::Vote<LeaderId>;
-/// What a log entry carries.
+/// The content of a log entry.
 pub type Payload = openraft::EntryPayload<Sealed, Membership>;
 /// A log entry.
 pub type Entry = openraft::impls::Entry<CommittedLeaderId, Payload>;
 /// The voters and learners.
 pub type Membership = openraft::Membership<RaftId, Voter>;
 
-/// What the membership stores about a member.
+/// The name and the address of a voter or learner, as the membership stores them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter {
-    /// Its name, as in its certificate. `None` only in openraft's own default value.
+    /// The name of the node, as in its certificate. It is `None` only in openraft's own default value.
     pub name: Option<NodeName>,
-    /// `host:port`, resolved at each dial.
+    /// The address of the node as `host:port`. It is resolved at each dial.
     pub address: String,
 }
 

@@ -1,4 +1,4 @@
-//! Which program each node runs. Every runner tells every voter when it connects.
+//! Tracks which build of Pando each node runs. A runner reports its build to every voter when it connects.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -25,15 +25,13 @@ impl Builds {
 }
 
 /// The path from which this program was started, even if an upgrade has replaced the file since.
-///
-/// # Errors
-/// `/proc` cannot be read.
 pub fn own_path() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     Ok(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(path))
 }
 
-/// The build of this program, which knows this version of the rules. Only a running node knows what it can enforce.
+/// Describes the build of this program, which knows the rules up to version `rules`. The field `enforces` stays empty,
+/// because only a running node knows which limits it can enforce.
 pub fn own(rules: u32) -> Build {
     Build { name: name(), rules, enforces: None }
 }
@@ -44,7 +42,8 @@ pub fn name() -> String {
     format!("{}{id}", env!("CARGO_PKG_VERSION"))
 }
 
-/// A build of protocol version 1 cannot introduce itself. It knows version 3 of the rules if its connections state a purpose.
+/// Describes a node of protocol version 1, which cannot report its own build. Such a node knows version 3 of the rules
+/// if its connections state a purpose, and version 2 otherwise.
 pub fn of_protocol_1(states_purpose: bool) -> Build {
     Build { name: "0.1.0".into(), rules: if states_purpose { 3 } else { 2 }, enforces: None }
 }

@@ -1,20 +1,21 @@
-//! Where the voters are, as this node knows it: its configuration to begin with, then the word of the confirmed leader.
+//! The addresses of the voters, as this node knows them. They come from the configuration at first, and later from the
+//! leader.
 //!
 //! ```text
-//!   --voters ──┐                           ┌──► runner: whom to beat       guard: whom to tell of a death
-//!   file ──────┼──► Directory ── watch ────┼──► api: whom to pass calls on to
-//!   leader ────┘    newest entry wins      └──► raft: who may speak, and whether this node still votes
+//!   --voters ──┐                           ┌──► runner: where to send beats    guard: where to send obituaries
+//!   file ──────┼──► Directory ── watch ────┼──► api: where to forward calls
+//!   leader ────┘    newest list wins       └──► raft: who may send requests, and whether this node still votes
 //! ```
 //!
-//! The file in the data folder is for a node that was away while voters were replaced: it knows more than the configuration
-//! then. Until the leader has spoken, the voters of both are tried, and afterwards only those that it named. If a voter has
-//! another address in `--voters`, [`crate::transport::Peers`] dials that one too.
+//! The file in the data folder helps a node that restarts after voters were replaced, because its configuration is then
+//! outdated. Until the leader has sent its list of members, the node tries the voters from both the file and the
+//! configuration. Afterwards it tries only those in the leader's list. If a voter has another address in `--voters`,
+//! [`crate::transport::Peers`] dials that address too.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -25,19 +26,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::disk::{Disk, remedy};
 
-/// The file in the data folder.
+/// The name of the file in the data folder that stores the members.
 pub const FILE: &str = "members";
 
-/// What is known of the members.
+/// The members of the Raft group that this node knows, and where that list came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownMembers {
-    /// The newest membership; index 0 and nobody before one is known.
+    /// The newest list of members. It is empty and has index 0 until the node learns one.
     pub members: Members,
-    /// Whether a voter said so to this process; else it is from the file.
+    /// Whether a voter has sent this list to the running process. Otherwise the list is empty or comes from the file.
     pub is_told: bool,
 }
 
-/// A handle to what is known.
+/// A shared handle to the known members and to the routes of services.
 #[derive(Debug, Clone)]
 pub struct Directory {
     configured: Arc<BTreeMap<NodeName, String>>,
@@ -53,8 +54,8 @@ impl Directory {
         Self { configured: Arc::new(configured), known, routes: Default::default() }
     }
 
-    /// The same with what an earlier process of this node left in its data folder. A file that cannot be read is left out: the
-    /// configuration is enough to ask, and the leader says the rest.
+    /// Works like [`Self::new`], but also loads the members that an earlier process saved in the data folder. An
+    /// unreadable file is ignored, because the configured voters are usually enough to find the leader.
     pub fn open(folder: &Path, configured: BTreeMap<NodeName, String>) -> Self {
         let directory = Self::new(configured);
         match read(folder) {
@@ -72,7 +73,7 @@ impl Directory {
         directory
     }
 
-    /// Takes the leader's word. Repeated and older words change nothing.
+    /// Stores a list of members from the leader. A repeated or older list changes nothing.
     pub fn learn(&self, members: Members) {
         self.known.send_if_modified(|known| {
             let is_news = members.index > known.members.index || !known.is_told;
@@ -91,18 +92,18 @@ impl Directory {
         }
     }
 
-    /// Where the services run.
+    /// Subscribes to the routing table, which says where the services run.
     pub fn routes(&self) -> watch::Receiver<Arc<RoutingTable>> {
         self.routes.subscribe()
     }
 
-    /// What is known now, and what will be.
+    /// Subscribes to the known members.
     pub fn watch(&self) -> watch::Receiver<KnownMembers> {
         self.known.subscribe()
     }
 
-    /// The voters, with their addresses: those that the leader named; before it spoke, those of the file and of the
-    /// configuration.
+    /// The voters and their addresses. Until the leader has sent its list, these are the voters from the file and from
+    /// the configuration.
     pub fn voters(&self) -> BTreeMap<NodeName, String> {
         let known = self.known.borrow();
         let mut voters = if known.is_told { BTreeMap::new() } else { BTreeMap::clone(&self.configured) };
@@ -111,7 +112,7 @@ impl Directory {
         voters
     }
 
-    /// The same with the learners: whom a runner keeps a stream to.
+    /// The voters and the learners, with their addresses. A runner keeps a stream open to each of them.
     pub fn members(&self) -> BTreeMap<NodeName, String> {
         let mut members = self.voters();
         for member in &self.known.borrow().members.members {
@@ -120,12 +121,12 @@ impl Directory {
         members
     }
 
-    /// Whether a node belongs to Raft, or did by configuration.
+    /// Whether a node is a known member of the Raft group, or a configured voter.
     pub fn knows(&self, node: &NodeName) -> bool {
         self.configured.contains_key(node) || self.known.borrow().members.members.iter().any(|m| m.name == *node)
     }
 
-    /// Writes down what is learnt, until `stop`.
+    /// Saves each new list of members to the data folder, until `stop`.
     pub async fn keep(self, disk: Disk, stop: CancellationToken) {
         let mut known = self.watch();
         loop {
@@ -147,8 +148,8 @@ impl Directory {
 }
 
 impl KnownMembers {
-    /// Whether what is known here is newer than the log's membership as of `index`, and does not let this Raft id vote: it
-    /// was taken out, or not yet promoted, whatever the log here says.
+    /// Whether this list is newer than the membership at `index` in the local log, and does not have `raft_id` as a
+    /// voter. That member was then removed or is not yet promoted, whatever the local log says.
     pub fn denies(&self, raft_id: u64, index: Option<u64>) -> bool {
         let may = |member: &Member| member.raft_id == raft_id && member.votes;
         index.is_none_or(|index| self.members.index > index)
@@ -164,7 +165,7 @@ fn read(folder: &Path) -> io::Result<Option<Members>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    // Of a damaged index all that the leader says could look old.
+    // The checksum matters because a damaged index could make every list from the leader look outdated.
     let Some((bytes, checksum)) = bytes.split_last_chunk() else { return Err(io::Error::other("it is cut short")) };
     if crc32c::crc32c(bytes).to_le_bytes() != *checksum {
         return Err(io::Error::other("it does not match its checksum"));

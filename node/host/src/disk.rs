@@ -31,12 +31,12 @@ pub struct Disk {
     room: Arc<Mutex<Option<DiskSpace>>>,
 }
 
-/// The room on a disk, in bytes.
+/// The free and total space of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What may still be written without privileges.
+    /// The bytes that an unprivileged process may still write.
     pub free: u64,
-    /// All of it.
+    /// The total size in bytes.
     pub size: u64,
 }
 
@@ -56,13 +56,13 @@ impl Disk {
         self.delays.longest()
     }
 
-    /// How long its operations take, if that deserves a warning: one took a second or more within the last ten seconds, or
-    /// each of the last three syncs took 100 ms or more.
+    /// The duration of the disk's operations, if it is slow enough for a warning. A disk is slow if one operation took
+    /// a second or more within the last ten seconds, or if each of the last three syncs took 100 ms or more.
     pub fn slowness(&self) -> Option<Duration> {
         self.delays.slowness()
     }
 
-    /// The room on the disk at the last probe. It is `None` if the kernel did not tell.
+    /// The space on the disk at the last probe. It is `None` if the kernel did not report it.
     pub fn room(&self) -> Option<DiskSpace> {
         *self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -84,9 +84,6 @@ impl Disk {
     }
 
     /// Replaces a file in the data folder with a [`FileReplacement`]. Two calls for one file must not overlap.
-    ///
-    /// # Errors
-    /// The disk refuses a step.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let (file, delays) = (FileReplacement::of(&self.folder.join(name)), self.delays.clone());

@@ -1,4 +1,4 @@
-//! What all parts of a node stand on.
+//! The services that all parts of a node use: threads, disk, memory and connections.
 //!
 //! | Module | Subject |
 //! | --- | --- |

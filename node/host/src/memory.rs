@@ -1,4 +1,4 @@
-//! How much memory this node may use, and how that is shared out.
+//! Determines how much memory this node may use, and divides it into shares.
 //!
 //! ```text
 //!   flag, cgroup, ulimit, machine ──► limits ──► Memory ─┬─► shares for requests, answers and logs: the node says *busy*
@@ -42,7 +42,7 @@ pub enum Share {
     Streams,
 }
 
-/// Bytes of a share. Dropping it gives them back.
+/// A reservation of bytes in a share. Dropping it releases them.
 #[derive(Debug)]
 pub struct Reserved {
     memory: Memory,
@@ -51,13 +51,13 @@ pub struct Reserved {
 }
 
 impl Memory {
-    /// The memory of this process, which is at most `flag` bytes.
+    /// Reads the memory limits of this process. `flag` is the value of `--memory-limit` in bytes.
     pub fn new(flag: Option<u64>) -> Self {
         let last = Mutex::new((Instant::now(), limits::read(flag)));
         Self(Arc::new(Accounts { flag, last, reserved: Default::default() }))
     }
 
-    /// The limit and the use, as of a moment ago. Limits may change while the node runs.
+    /// A recent reading of the memory limit and the usage. Limits may change while the node runs.
     pub fn reading(&self) -> MemoryReading {
         self.reading_within(FRESH)
     }
@@ -75,7 +75,8 @@ impl Memory {
         (self.reading().usable / 8).max(LEAST_SHARE)
     }
 
-    /// Reserves bytes, unless the share is used up. One request alone always fits, so that the node goes on working.
+    /// Reserves bytes, unless the share is used up. An empty share accepts a request of any size, so that the node
+    /// keeps working.
     pub fn reserve(&self, share: Share, bytes: u64) -> Option<Reserved> {
         let before = self.0.reserved[share as usize].fetch_add(bytes, Ordering::Relaxed);
         let reserved = Reserved { memory: self.clone(), share, bytes };
@@ -90,13 +91,13 @@ impl Drop for Reserved {
     }
 }
 
-/// Each share is this part of the limit,
+/// The size of each share is the memory limit divided by this number.
 const SHARES: u64 = 16;
-/// but at least this.
+/// The smallest size of a share, in bytes.
 const LEAST_SHARE: u64 = 4 << 20;
-/// Messages fill some 10 MB in this time.
+/// The longest time for which a reading is reused. Incoming messages can fill about 10 MB in this time.
 const FRESH: Duration = Duration::from_millis(50);
-/// Shares depend on the limit alone, which rarely changes.
+/// The longest time for which a reservation reuses a reading. Shares depend only on the limit, which rarely changes.
 const RECENT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

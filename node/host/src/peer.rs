@@ -1,4 +1,5 @@
-//! What nodes ask each other besides Raft: to do as leader, or to do something with what runs on them.
+//! The calls between nodes that are not part of Raft. They are addressed to the leader, or to the node that runs a
+//! child.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,82 +25,85 @@ use crate::transport::{Lane, Peers};
 /// One request between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerCall {
-    /// Answer a client's call as the leader; [`PeerAnswer::NotLeader`] otherwise, never forwarded again.
+    /// Asks the leader to answer a client's call. Any other node answers [`PeerAnswer::NotLeader`], and never forwards
+    /// the call again.
     Lead(Call),
-    /// Send a signal to what runs on you.
+    /// Sends a signal to a child that runs on the receiver.
     Signal {
         /// The child.
         path: Path,
         /// The signal.
         signal: Signal,
     },
-    /// Stream what a child wrote on you: [`PeerItem`]s.
+    /// Streams the log of a child from the receiver, as [`PeerItem`]s.
     Logs {
         /// The child.
         path: Path,
-        /// The last so many lines.
+        /// The number of lines to send from the end of the log.
         tail: u32,
-        /// Whether to go on with new ones.
+        /// Whether to keep sending new lines.
         follow: bool,
         /// Further options. A node that sends none gets only [`PeerItem::Line`] and [`PeerItem::Failed`].
         #[serde(default, with = "added::LogPeerOptions")]
         options: Option<LogReadOptions>,
     },
-    /// Say how large a state you can hold. Nodes of the first release do not answer this.
+    /// Asks how large a state the receiver can hold. Nodes of the first release do not answer this.
     Capacity,
-    /// Store, read or download a file.
+    /// Stores, reads or downloads a file.
     Files(PeerFileCall),
-    /// Send SIGHUP to what runs on you, if it handles that.
+    /// Sends SIGHUP to a child that runs on the receiver, if the child handles that signal.
     Reload(Path),
-    /// Say what your runs report about themselves.
+    /// Asks what the receiver's runs report about themselves.
     Live {
         /// Only the runs at and below this path.
         below: Option<Path>,
         /// Whether to measure their memory and CPU.
         with_usage: bool,
     },
-    /// Check the program that is installed on your machine. The answer is a [`PeerAnswer::Led`].
+    /// Checks the program that is installed on the receiver's machine. The answer is a [`PeerAnswer::Led`].
     Upgrade {
         /// Whether to restart with it.
         restart: bool,
         /// Whether to restart even without a majority.
         force: bool,
     },
-    /// Say which ports your runs have.
+    /// Asks for the ports of the receiver's runs.
     Ports,
-    /// Say on which service addresses you cannot listen.
+    /// Asks for the service addresses on which the receiver cannot listen.
     Unserved,
-    /// Say whether you are about to stop or restart.
+    /// Asks whether the receiver is about to stop or restart.
     IsLeaving,
-    /// Say what your wall clock shows.
+    /// Asks for the time on the receiver's wall clock.
     Clock,
-    /// These are all troubles that I see now.
+    /// Reports all troubles that the sender currently sees.
     Troubles(Vec<Trouble>),
-    /// Feed the input of a task that runs on you, or take its output. The answer is a [`PeerAnswer::Led`].
+    /// Writes the input or reads the output of a task that runs on the receiver. The answer is a [`PeerAnswer::Led`].
     Task(pando_protocol::task_streams::TaskCall),
-    /// As the leader, say when asked messages end. The caller goes on to send `(u64, AwaitedReply)`s. Each gets one
-    /// `(u64, Option<Asked>)` with the same number. `None` tells the caller to read the outcome itself.
+    /// Asks the leader to report when awaited messages are settled. The caller then sends `(u64, AwaitedReply)` pairs,
+    /// and gets one `(u64, Option<Asked>)` with the same number for each. `None` means that the caller must read the
+    /// outcome itself.
     Replies,
-    /// Show your certificate, after you have installed this new one. The answer is a [`PeerAnswer::Led`].
+    /// Asks for the receiver's certificate. If the call carries a new certificate, the receiver installs it first. The
+    /// answer is a [`PeerAnswer::Led`].
     Certificate(Option<String>),
-    /// This is what my machine and my children use now. The answer is [`PeerAnswer::Noted`].
+    /// Reports the resources that the sender's machine and children use now. The answer is [`PeerAnswer::Noted`].
     Sample(NodeSample),
-    /// As a voter, send your samples of the last hour.
+    /// Asks a voter for its samples of the last hour.
     Trends,
 }
 
 /// A message whose sender waits for its reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitedReply {
-    /// Its mailbox.
+    /// The mailbox of the message.
     pub of: Path,
-    /// Its number there.
+    /// The number of the message in that mailbox.
     pub number: u64,
     /// The name for which the reply is kept.
     pub by: NodeName,
 }
 
-/// The answer to a [`PeerCall`] with one answer.
+/// The answer to a [`PeerCall`] that does not open a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerAnswer {
     /// The leader's answer.
@@ -110,12 +114,12 @@ pub enum PeerAnswer {
     Signalled {
         /// The run.
         incarnation: Incarnation,
-        /// Its main process.
+        /// The id of the run's main process.
         pid: u32,
     },
-    /// It was not; why.
+    /// The signal was not sent, for this reason.
     NotSignalled(String),
-    /// The node lost leadership, or gave up, on the way: the call may or may not have been acted on.
+    /// The node lost its leadership or gave up during the call. The call may or may not have taken effect.
     Lost,
     /// How large a state the node can hold.
     Capacity(Capacity),
@@ -137,7 +141,7 @@ pub enum PeerAnswer {
     Trends(TrendRecord),
 }
 
-/// What one node asks another about files.
+/// A request about files from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerFileCall {
     /// Asks which of these files the node stores. It keeps them for at least another hour.
@@ -148,7 +152,8 @@ pub enum PeerFileCall {
     Get(Checksum),
     /// Downloads a file into the cache. If that takes long, the node answers early and continues.
     Download(ChildFile),
-    /// Gets and unpacks all files of a process. The answer names one of them once all are there, and is early otherwise.
+    /// Fetches and unpacks all files of a process. The answer names one of the files once all are ready. If that takes
+    /// long, the node answers early and names none.
     Prepare(Arc<ProcessSpec>),
 }
 
@@ -171,7 +176,7 @@ pub type PortNumbers = BTreeMap<String, u16>;
 pub enum PeerItem {
     /// A line.
     Line(LogLine),
-    /// The stream cannot go on; why.
+    /// The stream has failed, for this reason.
     Failed(String),
     /// The position before the first line of each log. This is the first item.
     Start(LogPositions),
@@ -184,8 +189,7 @@ pub enum PeerItem {
 impl Peers {
     /// Sends a call with one answer to the node `name` at `address` (`host:port`).
     ///
-    /// # Errors
-    /// [`io::ErrorKind::ConnectionRefused`] if nothing was sent. After any other error, such as
+    /// The error [`io::ErrorKind::ConnectionRefused`] means that nothing was sent. After any other error, such as
     /// [`io::ErrorKind::TimedOut`] after `limit`, the node may have acted on the call.
     pub async fn ask(
         &self,

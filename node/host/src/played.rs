@@ -1,4 +1,4 @@
-//! The place where a simulator replaces the threads and the sockets of nodes.
+//! The hooks through which the simulator replaces the threads and the sockets of nodes.
 //!
 //! A shipped node never calls [`install`]. The simulator runs many nodes on one thread, and knows which of them is asking.
 
@@ -11,7 +11,7 @@ use quinn::AsyncUdpSocket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// Played threads and a played network.
+/// Simulated threads and a simulated network.
 pub trait Surroundings: Sync {
     /// Waits for as long as another thread would need for a step. The caller then does the step itself.
     fn wait(&self, work: Work) -> BoxFuture<'static, ()>;
@@ -35,22 +35,22 @@ pub enum Work {
     Write,
 }
 
-/// A played TCP connection.
+/// A simulated TCP connection.
 pub trait PlayedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> PlayedStream for T {}
 
-/// The connections that arrive at a played port, each with the address of its peer.
+/// The connections that arrive at a simulated port, each with the address of its peer.
 pub type Connections = UnboundedReceiver<(Box<dyn PlayedStream>, SocketAddr)>;
 
 static SURROUNDINGS: OnceLock<&'static dyn Surroundings> = OnceLock::new();
 
-/// Makes all nodes of this process use these surroundings. Only the first call counts.
+/// Makes all nodes of this process use this simulator. Only the first call counts.
 pub fn install(surroundings: &'static dyn Surroundings) {
     _ = SURROUNDINGS.set(surroundings);
 }
 
-/// The played surroundings, if this process is a simulator.
+/// The installed simulator, or `None` in a real node.
 pub fn surroundings() -> Option<&'static dyn Surroundings> {
     SURROUNDINGS.get().copied()
 }

@@ -1,4 +1,4 @@
-//! Whether a service manager should start a failed node again.
+//! Records whether a service manager should restart the node after a failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -43,7 +43,7 @@ pub enum Pool {
     Lease,
     /// The thread that applies the log.
     Rules,
-    /// Threads for everything that somebody waits for.
+    /// Threads for ordinary work, such as clients, sessions and workers.
     Work,
     /// Threads for reads that take long.
     Read,
@@ -73,15 +73,12 @@ struct Pools {
 static POOLS: OnceLock<Pools> = OnceLock::new();
 
 /// Starts all pools for the life of the process, and returns the runtime for the main thread.
-///
-/// # Errors
-/// The system refuses a thread or a file descriptor.
 pub fn start() -> io::Result<Runtime> {
     pando_node_guard::sys::use_one_c_heap();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let work = runtime(Builder::new_multi_thread().worker_threads(cores.min(MOST_WORKERS)), "pando-work", WORK)?;
     let read = runtime(Builder::new_multi_thread().worker_threads(1), "pando-read", READ)?;
-    // The name and the priority are those of its helpers for blocking calls.
+    // The name and the priority apply only to the threads that this runtime starts for blocking calls.
     let urgent = || runtime(&mut Builder::new_current_thread(), "pando-work", WORK);
     let lease = on_own_thread(urgent()?, "pando-lease", 0)?;
     let rules = on_own_thread(Builder::new_current_thread().build()?, "pando-rules", RULES)?;
@@ -170,7 +167,8 @@ impl DiskThreads {
         joined(runtime.spawn_blocking(step)).await
     }
 
-    /// Does a step that nobody waits for. Without pools, it is done at once.
+    /// Starts a step without waiting for it. If the pools were not started, the step runs at once on the calling
+    /// thread.
     pub fn detach(self, step: impl FnOnce() + Send + 'static) {
         match POOLS.get() {
             Some(pools) => drop(pools.disk[self as usize].spawn_blocking(boxed_step(step))),
@@ -185,12 +183,12 @@ impl DiskThreads {
 pub struct DropAside<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> DropAside<T> {
-    /// Takes the value.
+    /// Wraps the value.
     pub fn new(value: T) -> Self {
         Self(Some(value))
     }
 
-    /// Gives the value back, to a thread that may wait for the disk.
+    /// Unwraps the value. Call this only on a thread that may wait for the disk.
     pub fn into_inner(mut self) -> T {
         self.0.take().expect("only the end of the wrapper takes the value")
     }
@@ -234,7 +232,7 @@ fn unboxed<T: 'static>(result: BoxedResult) -> T {
     *result.downcast().expect("the caller has boxed a result of this type")
 }
 
-/// Stands in for another thread in a simulation. Like there, the step is done even if the caller gives up.
+/// Replaces another thread in a simulation. As on a real thread, the step runs even if the caller gives up.
 async fn in_place(played: &dyn Surroundings, work: Work, step: BoxedStep) -> BoxedResult {
     let wait = played.wait(work);
     let task = tokio::spawn(async move {
@@ -260,7 +258,8 @@ pub fn stand_aside<T>(step: impl FnOnce() -> T) -> T {
     if has_threads { tokio::task::block_in_place(step) } else { step() }
 }
 
-/// Puts the calling thread so many nice levels below the main thread. If the system refuses that, the thread goes on as it is.
+/// Lowers the priority of the calling thread to `by` nice levels below the main thread. A refusal by the system is
+/// ignored.
 pub fn lower_priority(by: i32) {
     if let Ok(main) = getpriority_process(Some(getpid())) {
         _ = setpriority_process(Some(gettid()), main + by);
@@ -272,13 +271,14 @@ pub fn on_paused_time<T>(test: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime").block_on(test)
 }
 
-/// The nice levels of [`Pool::Rules`].
+/// The nice value of [`Pool::Rules`], relative to the main thread.
 const RULES: i32 = 1;
-/// The nice levels of [`Pool::Work`].
+/// The nice value of [`Pool::Work`], relative to the main thread.
 pub const WORK: i32 = 2;
-/// The nice levels of [`Pool::Read`].
+/// The nice value of [`Pool::Read`], relative to the main thread.
 const READ: i32 = 3;
-/// The nice levels of a snapshot. It still gets a tenth of a busy core, so that it ends and the log can be cut.
+/// The nice value of the snapshot thread, relative to the main thread. The thread still gets a tenth of a busy core, so
+/// the snapshot finishes and the log can be purged.
 pub const SNAPSHOT: i32 = 10;
 /// The rules run on one thread, so more workers would only take memory.
 const MOST_WORKERS: usize = 16;

@@ -1,4 +1,5 @@
-//! How large a state each voter can hold. Every voter holds the whole state, so the leader goes by the smallest.
+//! Tracks how large a state each voter can hold. Every voter holds the whole state, so the smallest capacity is the
+//! limit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,17 +12,17 @@ use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 use tokio::sync::Notify;
 
-/// What a member of a tree is taken to weigh, in bytes.
+/// The estimated size of one member of a tree in memory, in bytes.
 pub const MEMBER_BYTES: u64 = 1_500;
 
-/// The parts of a state that requests can make large, in bytes.
+/// The estimated size in bytes of those parts of the state that requests can make large.
 pub fn weight(cluster: &Cluster) -> u64 {
-    // A cron schedule weighs about as much as a member.
+    // A cron schedule takes about as much memory as a member.
     let members = cluster.members.len() + cluster.timetable.schedules.len();
     cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES + cluster.spawned.bytes
 }
 
-/// What a leader knows of the capacities of all voters and learners. Cheap to clone.
+/// The capacities of all voters and learners, as the leader knows them. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Capacities(Arc<KnownCapacities>);
 
@@ -34,12 +35,13 @@ struct KnownCapacities {
 }
 
 impl Capacities {
-    /// Nothing is known of other nodes yet.
+    /// Creates a table that knows only the capacity of the node `own`.
     pub fn new(own: NodeName, memory: Memory) -> Self {
         Self(Arc::new(KnownCapacities { own, memory, others: Mutex::default(), needed: Notify::new() }))
     }
 
-    /// The node that can hold least. The others are asked again soon after each call.
+    /// The node with the smallest capacity, and that capacity. Each call makes the leader ask the other members again
+    /// soon.
     pub fn smallest(&self, cluster: &Cluster) -> (NodeName, Capacity) {
         self.0.needed.notify_one();
         let own = Capacity::of(self.0.memory.reading(), weight(cluster));
@@ -50,8 +52,10 @@ impl Capacities {
         }
     }
 
-    /// Asks the other members for ever: often while the state grows, rarely otherwise. `members` waits until this node leads, and
-    /// gives their names and addresses. `ask` gives nothing for a node that is silent or of the first release.
+    /// Polls the capacities of the other members forever, often while the state grows and rarely otherwise.
+    ///
+    /// `members` waits until this node leads, and returns the names and addresses of the members. `ask` returns `None`
+    /// for a node that does not answer, such as a node of the first release.
     pub async fn keep<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
     where
         M: Future<Output = BTreeMap<NodeName, String>>,
@@ -69,7 +73,8 @@ impl Capacities {
             while let Some((name, answer)) = answers.next().await {
                 match answer {
                     Some(capacity) => _ = self.others().insert(name, capacity),
-                    // It has to hold the state when it is back, but what it used before says nothing about that.
+                    // A silent node must hold the state when it returns. Its last memory usage is outdated by then, so
+                    // only its limit counts.
                     None => _ = self.others().entry(name).and_modify(|known| known.now = known.planned),
                 }
             }

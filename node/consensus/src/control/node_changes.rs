@@ -16,8 +16,9 @@ use super::Control;
 pub struct NodeChanges(Arc<Mutex<BTreeMap<NodeName, watch::Sender<()>>>>);
 
 impl NodeChanges {
-    /// While this voter leads, the receiver is woken after each change of this node or its sessions, of the version of
-    /// the rules, or of the members of Raft. Subscribe before you read the state.
+    /// Subscribes to the changes that concern `node`. While this voter leads, it wakes the receiver after each change
+    /// of that node, of its sessions, of the version of the rules, or of the Raft members. Subscribe before you read
+    /// the state.
     pub fn subscribe(&self, node: &NodeName) -> watch::Receiver<()> {
         let mut signals = self.signals();
         if !signals.contains_key(node) {

@@ -1,4 +1,4 @@
-//! What the state machine shows to the rest of the node: the state and its events.
+//! The state and the events that the state machine publishes to the rest of the node.
 
 use std::sync::Arc;
 
@@ -9,17 +9,18 @@ use tokio::time::Instant;
 use crate::storage::format::StoredMembership;
 use crate::types::LogId;
 
-/// A slow reader may fall this many batches of events behind. Beyond that it loses some, and is told so.
+/// The number of batches of events that a slow reader may fall behind. Beyond that, it gets an error instead of the
+/// oldest ones.
 pub const EVENT_BACKLOG: usize = 1024;
 
-/// The state after an entry. A clone costs a few pointers.
+/// The replicated state after a log entry was applied. A clone copies only a few pointers.
 #[derive(Debug, Clone)]
 pub struct Published {
-    /// The state.
+    /// The state of the rules.
     pub cluster: Cluster,
     /// The last applied entry. It is `None` before the first.
     pub applied: Option<LogId>,
-    /// Who votes, as of that entry.
+    /// The members of the Raft group as of the last applied entry.
     pub membership: Arc<StoredMembership>,
     /// When this node applied the newest stamp, on its monotonic clock. A new leader continues cluster time from there.
     /// An entry without a stamp, such as a leader's first one, does not move it.

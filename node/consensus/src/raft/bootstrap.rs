@@ -2,7 +2,7 @@
 //! configured voter answers that it is empty, and if nothing has shown that a cluster exists.
 //!
 //! ```text
-//!   ask every configured voter who it is ──► decide (pure) ──► initialise, or wait and ask again
+//!   ask every configured voter for its Raft id ──► decide (pure) ──► initialise, or wait and ask again
 //!   with --join: wait for `pando cluster members add`
 //!   then wait until the first membership is committed
 //! ```
@@ -35,7 +35,7 @@ pub type Configured = BTreeMap<NodeName, String>;
 /// The settings with which this node creates or joins a cluster.
 #[derive(Debug, Clone)]
 pub struct Beginning {
-    /// This node.
+    /// The name of this node.
     pub own: NodeName,
     /// The configured voters.
     pub configured: Configured,
@@ -52,7 +52,7 @@ pub struct Beginning {
 /// Why this node cannot create or join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// It is not among the configured voters.
+    /// This node is not among the configured voters.
     #[error("node {0} is not among the configured voters {1:?}: start it with --join, or as an agent")]
     NotAVoter(NodeName, Vec<String>),
     /// A new cluster would have an unsuitable number of voters.
@@ -73,7 +73,7 @@ impl From<Fatal<Types>> for BootstrapError {
     }
 }
 
-/// What to do, given the answers of the voters.
+/// The next step of the bootstrap, given the answers of the configured voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Create the cluster with these voters.
@@ -87,8 +87,8 @@ pub enum Decision {
 /// The answer of a voter, or the reason why there is none.
 pub type Said = Result<Introduction, String>;
 
-/// Decides whether to create the cluster. `said` has one entry for each configured voter, including `own`. `exists`
-/// says that a sign of an existing cluster has arrived.
+/// Decides whether to create the cluster. `said` has one entry for each configured voter, including `own`. `exists` is
+/// true if a sign of an existing cluster has arrived.
 pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName, Said>, exists: bool) -> Decision {
     if exists {
         let why = "the cluster exists, and this node has none of its data: waiting for the leader to replace or add it. \
@@ -127,9 +127,6 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
 
 /// Creates or joins the cluster. It returns when this node knows a committed membership, which is at once if it has run
 /// before. Dropping the future gives up.
-///
-/// # Errors
-/// [`BootstrapError`].
 pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Result<(), BootstrapError> {
     let Beginning { own, configured, joins, advertise, evidence, listens } = beginning;
     let is_initialised = raft.is_initialized().await?;
@@ -199,7 +196,7 @@ async fn initialise(raft: &Raft, members: BTreeMap<RaftId, Voter>) -> Result<(),
     }
 }
 
-/// Waits for a committed membership. An uncommitted one must not be changed, and may still be lost.
+/// Waits for a committed membership. An uncommitted membership may still be lost, and must not be changed.
 async fn until_committed(raft: &Raft) -> Result<(), BootstrapError> {
     let mut metrics = raft.metrics();
     loop {
@@ -216,7 +213,8 @@ async fn until_committed(raft: &Raft) -> Result<(), BootstrapError> {
     }
 }
 
-/// The numbers of voters with which a cluster can be created. One voter more would tolerate no further failure.
+/// The numbers of voters with which a cluster can be created. They are odd, because an even number tolerates no more
+/// failures than the odd number below it.
 const FOUNDERS: [usize; 4] = [1, 3, 5, 7];
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(100);

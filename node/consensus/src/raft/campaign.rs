@@ -1,4 +1,4 @@
-//! Replaces a leader whose process has died within milliseconds, without waiting for an election timeout.
+//! Elects a new leader within milliseconds if the leader's process dies, without waiting for an election timeout.
 //!
 //! Each follower holds a liveness connection to the leader. If that closes and cannot be opened again, the process is
 //! gone. The followers then take turns in the order of their names. At its turn, a follower that still has the same
@@ -21,8 +21,8 @@ use super::Raft;
 use super::types::{RaftId, Types, Vote};
 use super::votes::Election;
 
-/// Watches the current leader until Raft ends. `election` is the longest election timeout, and spaces the
-/// candidates further apart on a slow network.
+/// Watches the current leader's process until Raft ends. `election` is the longest election timeout. On a slow network
+/// it is longer, which spaces the candidates further apart.
 pub async fn watch_leader(raft: Raft, credentials: Credentials, election: Duration, under_way: Election) {
     let own = *raft.node_id();
     let mut metrics = raft.server_metrics();
@@ -107,9 +107,11 @@ async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
     }
 }
 
-/// Campaigns up to two more times while there is no leader. The first candidate may lack the dead leader's last entry.
-/// It then loses, and has used up the vote that the next candidate needs in this term. These campaigns begin with a
-/// pre-vote, so they cannot depose a leader that was elected meanwhile.
+/// Campaigns up to two more times while there is no leader.
+///
+/// The first candidate may lack the dead leader's last entry. It then loses, but it has voted for itself, and the next
+/// candidate may need that vote in this term. These further campaigns begin with a pre-vote, so they cannot depose a
+/// leader that was elected meanwhile.
 async fn insist(raft: &Raft, election: Duration, under_way: &Election) {
     for _ in 0..2 {
         // Wait half a spacing, to campaign between the turns of the other voters.
@@ -132,7 +134,7 @@ fn spacing(election: Duration) -> Duration {
     SPACING.max(election / 12)
 }
 
-/// The first candidate's delay. It lets the kernel finish the dead process, whose sockets close one after the other.
+/// The first candidate's delay. It gives the kernel time to close the remaining sockets of the dead process.
 const FIRST: Duration = Duration::from_millis(1);
 /// The shortest time between two candidates. It is enough for an election in a LAN, with its fsyncs.
 const SPACING: Duration = Duration::from_millis(30);

@@ -11,8 +11,8 @@ pub struct RaftTimes {
     pub heartbeat: Duration,
     /// The shortest silence after which a follower campaigns.
     pub election_min: Duration,
-    /// The upper bound of that silence, exclusive. It is also the length of openraft's leader lease, so a silent leader
-    /// is replaced after at most twice this time.
+    /// The exclusive upper bound of the silence after which a follower campaigns. It is also the length of openraft's
+    /// leader lease, so a silent leader is replaced after at most twice this time.
     pub election_max: Duration,
 }
 
@@ -28,19 +28,22 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         enable_leader_restore: Some(false),
         // A node that was cut off must not depose a healthy leader when it returns.
         enable_pre_vote: Some(true),
-        // A voter whose disk ignores fsync may lose entries that it has acknowledged. With this setting the leader
-        // sends them again. Without it, an assertion in openraft would stop the leader. Only the leader's record of
-        // that one follower moves back. The commit index never does, and a lost entry counts for no new quorum until it
-        // is stored again. Until then it has one copy less, and a lost vote can be granted twice. No setting prevents
-        // that.
+        // A voter whose disk ignores fsync may lose entries that it has acknowledged. With this setting, the leader
+        // sends them again. Without it, an assertion in openraft would stop the leader.
+        //
+        // Only the leader's record of that follower's progress moves back, and never the commit index. The follower
+        // counts toward no new quorum for a lost entry until it has stored that entry again. Meanwhile the entry has
+        // one copy less, and a voter that lost its vote can vote twice in a term. No setting prevents that.
         allow_log_reversion: Some(true),
         // `storage::retention` decides on snapshots and purges by bytes. Openraft only counts entries, and ignores
         // their sizes and the needs of followers.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // Reads for replication are bounded by bytes; this only bounds the number of tiny entries.
+        // The log already limits each read for replication by bytes. This setting only limits the number of tiny
+        // entries.
         max_payload_entries: 1000,
-        // If this queue is full, Raft's core waits and answers no heartbeat. It only takes memory for what is in it.
+        // If the queue to the state machine is full, Raft's core waits and answers no heartbeat. A large capacity is
+        // free, because only queued items take memory.
         state_machine_channel_size: Some(1 << 20),
         // Lets a majority that forms again after a split find a leader soon.
         quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),

@@ -11,12 +11,12 @@ use pando_supervision::{Cluster, Command};
 
 use crate::admission::members;
 
-/// The members that the commands of one entry may touch together: those of the largest tree.
+/// The most members that the commands of one entry may touch together. It is the size limit of a tree.
 const MOST: u64 = MAX_MEMBERS as u64;
-/// Taking in so many messages costs about as much as changing one member.
+/// The number of messages whose handling costs about as much as changing one member.
 const MESSAGES_A_MEMBER: u64 = 8;
 
-/// How many of these commands fit into one entry. The first one always does.
+/// The number of leading commands that fit into one entry. The first command always fits.
 pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command>) -> usize {
     let mut sum = 0;
     let fits = |(position, command): &(usize, &Command)| {

@@ -30,7 +30,7 @@ const TIMES: RaftTimes = RaftTimes {
     election_max: Duration::from_secs(1),
 };
 
-/// The voter `nID`. It claims to know the rules up to the version `ID`.
+/// A voter for tests. The voter with Raft id 2 is named `n2`, and claims to know the rules up to version 2.
 pub(super) struct TestVoter {
     pub name: NodeName,
     pub address: String,
@@ -42,7 +42,7 @@ pub(super) struct TestVoter {
 }
 
 impl TestVoter {
-    /// An empty voter, which takes requests from `n1`.
+    /// Starts a voter with an empty data folder. It accepts requests from `n1`.
     pub async fn start(cluster: &Cluster, id: RaftId) -> Self {
         let (name, folder): (NodeName, _) = (format!("n{id}").parse().unwrap(), tempfile::tempdir().unwrap());
         let Node { address, mut streams, peers, .. } = cluster.node(name.as_str());
@@ -82,7 +82,7 @@ impl TestVoter {
         for id in 1..=N as RaftId {
             voters.push(Self::start(cluster, id).await);
         }
-        // Nobody else campaigns meanwhile, even if the machine is busy.
+        // Keep the other voters from campaigning, which they might do on a busy machine.
         voters[1..].iter().for_each(|voter| voter.raft.runtime_config().elect(false));
         voters[0].raft.initialize(BTreeMap::from_iter(voters.iter().map(Self::member))).await.unwrap();
         voters[0].raft.wait(Some(LIMIT)).state(ServerState::Leader, "n1 leads").await.unwrap();
@@ -92,13 +92,13 @@ impl TestVoter {
         voters.try_into().ok().unwrap()
     }
 
-    /// This voter as a membership lists it.
+    /// This voter's entry in a membership.
     pub fn member(&self) -> (RaftId, Voter) {
         (*self.raft.node_id(), Voter { name: Some(self.name.clone()), address: self.address.clone() })
     }
 }
 
-/// Raft's network on these connections.
+/// Creates Raft's network on this pool of connections.
 pub(super) fn network(peers: &Peers) -> Network {
     let deadlines = Deadlines::of(TIMES.heartbeat, TIMES.election_max);
     Network { peers: peers.clone(), deadlines, election: Default::default(), progress: Default::default() }

@@ -14,7 +14,8 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
         if let Some(members) = members_of(&stored).filter(|_| leads) {
-            // The runner cannot ask for the members if the only voter has changed its address.
+            // Update the directory directly. If the only voter has changed its address, its runner cannot reach it to
+            // get the members.
             directory.learn(members.clone());
             let mut now = ReportedLeadership { leader: Some(control.own.clone()), ..ReportedLeadership::default() };
             for member in members.members {

@@ -18,9 +18,9 @@ use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Ur
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
-/// The most requests that one proof answers.
+/// The most requests that one proof of leadership answers.
 const QUESTIONS: usize = 4_096;
-/// A change of members is given up if the log stands still for this long, so that its caller gets an answer.
+/// A membership change is given up if no entry is committed for this long, so that its caller gets an answer.
 const LONGEST_STALL: Duration = Duration::from_secs(30);
 
 /// Follows Raft's metrics and the applied state, and publishes who leads. If no majority has answered this leader for
@@ -30,8 +30,8 @@ const LONGEST_STALL: Duration = Duration::from_secs(30);
 /// that from this list and not from its log, and stops campaigning. `founds` says whether this node counts as a voter
 /// before the first membership exists.
 ///
-/// # Errors
-/// Raft's core or the state machine has stopped, for this reason. The process must then exit and be started again.
+/// This returns only if Raft's core or the state machine has stopped. The error gives the reason, and the process must
+/// then exit.
 pub async fn follow(
     raft: Raft,
     founds: bool,
@@ -50,7 +50,7 @@ pub async fn follow(
         if let Err(fatal) = &metrics.borrow_watched().running_state {
             return Err(reason(fatal));
         }
-        // Each value is marked as seen when it is read, so a change in between causes another round.
+        // Each value is marked as seen when it is read, so a later change causes another pass of the loop.
         let seen = server_metrics.borrow_and_update().clone();
         let before = leadership.borrow().clone();
         let votes = votes(&seen, founds, &known.borrow_and_update());
@@ -91,7 +91,7 @@ fn why_ended(raft: &Raft, otherwise: &str) -> String {
 struct OwnTerm {
     /// The term, or `None` if this node does not lead.
     id: Option<CommittedLeaderId>,
-    /// The same term, once its first entry is applied.
+    /// The term in which this node leads, once its first entry is applied.
     ready: Option<CommittedLeaderId>,
     /// When a majority last answered. It is `None` for a single voter, which cannot lose its majority.
     followed: Option<Instant>,
@@ -184,8 +184,8 @@ fn report(before: &Leadership, now: &Leadership) {
     }
 }
 
-/// Answers requests for a proof of leadership. One proof serves all requests that wait when it begins. It
-/// runs in a task of its own, because it may take a while.
+/// Answers requests for a proof of leadership. One proof serves all requests of the same kind that wait when it begins.
+/// Each proof runs in a task of its own, because it may take a while.
 pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limit: Duration) {
     let mut waiting = Vec::new();
     while questions.recv_many(&mut waiting, QUESTIONS).await > 0 {
@@ -208,7 +208,8 @@ pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limi
     }
 }
 
-/// Returns a check for any thread: this node leads, and a majority has answered it within `of_late`.
+/// Returns a check of whether this node leads and a majority has answered it within `of_late`. Any thread can call the
+/// check.
 pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
     let metrics = raft.metrics();
     IsFollowed::by(move || {
@@ -218,10 +219,10 @@ pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
     })
 }
 
-/// Runs `writing` while a majority answers this leader and the log moves, because slow disks or links may hold it up.
+/// Waits for `writing` without a fixed deadline, because slow disks or links may delay it.
 ///
-/// # Errors
-/// The time waited, if no majority has answered for `silence` or nothing was committed for [`LONGEST_STALL`].
+/// This gives up if no majority has answered for `silence`, or if nothing was committed for [`LONGEST_STALL`]. The
+/// error is the time that it has waited.
 pub(super) async fn while_followed<T>(
     raft: &Raft,
     silence: Duration,
@@ -236,7 +237,8 @@ pub(super) async fn while_followed<T>(
     while_moving(committed_if_followed, silence, writing).await
 }
 
-/// Runs `work` until `position` is `None` or has stood still for [`LONGEST_STALL`]. It looks once in each `period`.
+/// Runs `work`, but gives up if `position` returns `None` or stays the same for [`LONGEST_STALL`]. It checks once in
+/// each `period`.
 async fn while_moving<T>(
     position: impl Fn() -> Option<u64>,
     period: Duration,
@@ -264,7 +266,7 @@ async fn is_proven(raft: &Raft, urgency: Urgency, limit: Duration) -> bool {
     let now = urgency == Urgency::Now;
     let option = LinearizerOption::new(Some(Duration::ZERO), urgency != Urgency::Regular).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
-        // A beat need not wait for the newest entries to be applied. It is enough that those of earlier leaders are.
+        // A beat need not wait until the newest entries are applied. It only needs the entries of earlier leaders.
         Ok(linearizer)
             if !now
                 && linearizer

@@ -4,7 +4,7 @@
 //! ```text
 //!   add ──► contact the node ──► learner ──► catches up          promote ──► one change: voter
 //!   remove ──► transfer leadership if necessary ──► voter becomes a learner, and learns that ──► removed
-//!   every half second: finish a change that is half done, and ask each silent member who it is
+//!   every half second: finish a change that is half done, and ask each silent member for its Raft id
 //!     same id, new address ──► one change: store the address that it advertises
 //!     new id, empty log ──► add it as a learner ──► one change: the new id votes, the old one is removed
 //! ```
@@ -13,7 +13,7 @@
 //! was decided. Every step leaves a working membership, so the leader may die after any of them, and a request may be
 //! repeated.
 //!
-//! The decisions are pure functions in `judging`.
+//! The pure functions in `decisions` choose each step.
 
 mod judging;
 
@@ -44,13 +44,13 @@ use crate::storage::format::StoredMembership;
 
 /// The task that changes the members. It runs on every voter, but acts only on the leader.
 pub struct MembershipTask {
-    /// Raft.
+    /// The Raft instance.
     pub raft: Raft,
     /// Sends requests to other nodes.
     pub peers: Peers,
-    /// The configured voters. Those that are not members are told that the cluster exists.
+    /// The configured voters. The leader announces the cluster to each of them that is not a member.
     pub configured: Configured,
-    /// The lease plus its margin. After this long without an answer, nothing runs under a session any more.
+    /// The lease plus its margin. If a session gets no answer for this long, its lease has ended on the runner too.
     pub session_is_over: Duration,
     /// The state, which has the sessions of the nodes and the version of the rules.
     pub published: watch::Receiver<Published>,
@@ -63,7 +63,7 @@ type TriedMoves = BTreeMap<(RaftId, String), Instant>;
 type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
 impl MembershipTask {
-    /// Runs for as long as requests can arrive.
+    /// Runs until the channel of requests closes.
     pub async fn run(mut self) {
         let mut look_at = Instant::now();
         let mut strangers = BTreeMap::new();
@@ -116,7 +116,8 @@ impl MembershipTask {
             let step = judge(change, &now);
             let written = match step.clone() {
                 Step::Done => return Ok(changed),
-                // The refusal may pass by itself: a node that has just started soon answers, and a learner catches up.
+                // The reason for a refusal may go away, so retry until the deadline. A node that has just started soon
+                // answers, and a learner catches up.
                 Step::Refuse(why) if is_late => return Err(NotChanged::Refused(why)),
                 Step::Refuse(_) => {
                     tokio::time::sleep(PAUSE).await;
@@ -128,8 +129,8 @@ impl MembershipTask {
                 }
                 Step::HandOver => {
                     let moved = questions::transfer(&self.raft, now.leader, None, PATIENCE).await;
-                    // The election may take longer, or another voter may win it. The next leader then removes this
-                    // node.
+                    // If the transfer has not failed clearly, the election may still be running, or another voter may
+                    // have won it. The next leader then removes this node.
                     let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
                     return Err(match moved {
                         Err(why) if still_leads => {
@@ -182,7 +183,7 @@ impl MembershipTask {
         }
     }
 
-    /// Asks a node that is to be added who it is.
+    /// Asks a new node for its Raft id, and checks that it may be added.
     async fn reach(&self, change: &MemberChange, now: &MembershipView) -> Result<(RaftId, Voter), NotChanged> {
         let MemberChange::Add { name, address } = change else {
             return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
@@ -220,7 +221,7 @@ impl MembershipTask {
         }
     }
 
-    /// Writes a change, but only if the current membership is still that of `entry`.
+    /// Writes a membership change, but only if `entry` is still the log entry of the current membership.
     async fn write(
         &self,
         change: ChangeMembers<RaftId, Voter>,
@@ -263,8 +264,8 @@ impl MembershipTask {
         }
     }
 
-    /// The periodic check, which repairs the membership without an operator. `strangers` records since when each name
-    /// has answered with a Raft id that is not a member's.
+    /// Repairs the membership without an operator. This is the periodic check. `strangers` records since when each
+    /// member's name has answered with its present Raft id.
     async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
         self.finish().await;
         let Some(mut now) = self.membership_view() else { return strangers.clear() };
@@ -280,7 +281,8 @@ impl MembershipTask {
                 report(&name, &actual, &now);
             }
             strangers.insert(key, since);
-            // A kept child may run on after its lease, but it knows nothing of Raft.
+            // Count only sessions with a lease. A child that survives a disconnect may run on after its lease, but it
+            // takes no part in Raft.
             let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
             let is_over = since.elapsed() >= self.session_is_over && leases <= 1;
             for step in replacement(&name, &actual, is_over, &now) {
@@ -348,7 +350,8 @@ impl MembershipTask {
         }
     }
 
-    /// Asks who answers for each member that is silent, or whose name occurs twice in the membership.
+    /// Asks for the Raft id of each member that does not answer heartbeats, or whose name occurs twice in the
+    /// membership.
     async fn ask_silent(&self, now: &MembershipView) -> Vec<(NodeName, Introduction)> {
         let is_twice = |name: &NodeName| now.members.iter().filter(|member| member.name == *name).count() > 1;
         let silent = now.members.iter().filter(|m| m.answers != Some(true) || is_twice(&m.name));
@@ -405,7 +408,7 @@ const PATIENCE: Duration = Duration::from_millis(1_500);
 /// The pause before a member is tried again at a new address. Each failed attempt delays other changes by up to a
 /// second.
 const MOVE_AGAIN: Duration = Duration::from_secs(5);
-/// The pause between two attempts.
+/// The pause between two attempts at a requested change.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A change that waits to be committed is given up if no majority has answered for this long.
 const WRITE: Duration = Duration::from_millis(1_200);

@@ -1,5 +1,5 @@
-//! Requests between nodes that need no Raft id of the receiver: asking a node who it is, and announcing that a cluster
-//! exists.
+//! Sends the requests that work without the receiver's Raft id. They ask a node to introduce itself, or announce that a
+//! cluster exists.
 
 use std::io;
 use std::time::Duration;
@@ -14,39 +14,27 @@ use super::wire::{Answer, Envelope, Introduction, Request};
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// Sends a request to the node `name` at `address` (`host:port`), or at another of its addresses.
-///
-/// # Errors
-/// The node did not answer.
 pub(super) async fn question(peers: &Peers, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
     call(peers, Lane::Session, name, address, request).await
 }
 
-/// Asks a node who it is.
-///
-/// # Errors
-/// The node did not answer.
+/// Asks a node for its name, its Raft id and the version of its rules.
 pub(super) async fn introduce(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     introduction(question(peers, name, address, Request::WhoAreYou).await?)
 }
 
-/// Asks who answers as `name` at exactly this address.
-///
-/// # Errors
-/// The node did not answer.
+/// Works like [`introduce`], but dials only this exact address of the node.
 pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     introduction(call(peers, Lane::Probe, name, address, Request::WhoAreYou).await?)
 }
 
-/// Asks a node who it is before it is added. The node counts as empty if its log comes only from an earlier addition
-/// that was never committed.
-///
-/// # Errors
-/// The node did not answer.
+/// Works like [`introduce`] for a node that is about to be added. The node counts as empty if its log comes only from
+/// an earlier addition that was never committed.
 pub(super) async fn meet(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     let mut met = introduce(peers, name, address).await?;
     if met.initialised {
         let asked = question(peers, name, address, Request::HaveYouTakenPart).await;
-        // An older program does not know this request. Its log then counts as data.
+        // An older program does not know this request. The node then counts as initialised.
         met.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
     }
     Ok(met)

@@ -48,12 +48,14 @@ use crate::storage::snapshot::Snapshot;
 /// The deadlines of Raft's network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadlines {
-    /// For opening a stream.
+    /// The time limit for opening a stream.
     pub open: Duration,
-    /// For a heartbeat or a pre-vote, which touch no disk. Three round trips of the connection are added.
+    /// The time limit for a heartbeat or a pre-vote, which touch no disk. Three round trips of the connection are
+    /// added.
     pub prompt: Duration,
-    /// For a voter that owes an answer while nothing moves. Its disk may be slow, and sending everything again would
-    /// not help. A dead voter is noticed much sooner, because its connection ends.
+    /// The longest wait for an answer while the transfer makes no progress. It is long because the voter's disk may be
+    /// slow, and sending everything again would not help. A dead voter is noticed much sooner, because its connection
+    /// ends.
     pub silence: Duration,
     /// Whether heartbeats are frequent enough to carry the commit index, so that it needs no append of its own.
     pub heartbeats_carry_commits: bool,
@@ -74,13 +76,13 @@ impl Deadlines {
 /// Creates the clients through which openraft reaches other voters.
 #[derive(Debug)]
 pub struct Network {
-    /// The connections.
+    /// The pool of connections to other nodes.
     pub peers: Peers,
     /// How long requests may take.
     pub deadlines: Deadlines,
-    /// The election that a campaign waits for.
+    /// The state of the current election, which can delay this voter's campaigns.
     pub election: Election,
-    /// Notes that a slow transfer of the log moves.
+    /// Counts the progress of slow transfers of the log.
     pub progress: Progress,
 }
 
@@ -212,12 +214,12 @@ impl Link {
     /// Shortens a large append if the follower already has most of it.
     ///
     /// A new leader searches for the end of each follower's log with appends that carry entries. It renews no lease
-    /// before that search has ended, and on a thin link one large entry can take as long as a lease.
+    /// before that search has ended, and on a slow link one large entry can take as long as a lease.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
         let Some(position) = last_worth_a_question(&request.entries) else { return request };
         let prev_log_id = Some(request.entries[position].log_id);
         let question = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
-        // Any other result is left to the whole append, whose answer openraft gets.
+        // After any other result, send the whole append, so that openraft sees the follower's answer to it.
         if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&question)).await {
             request.entries.drain(..=position);
             request.prev_log_id = prev_log_id;
@@ -245,7 +247,8 @@ impl Link {
     }
 }
 
-/// The position of the last entry from which on the entries exceed [`SENT_UNASKED`].
+/// The last position at which the entries from there to the end exceed [`SENT_UNASKED`] bytes. It is `None` if the
+/// whole append is smaller.
 fn last_worth_a_question(entries: &[Entry]) -> Option<usize> {
     let mut bytes = 0;
     entries.iter().rposition(|entry| {
@@ -256,7 +259,7 @@ fn last_worth_a_question(entries: &[Entry]) -> Option<usize> {
     })
 }
 
-/// Waits for the answers to appends or to a snapshot, for as long as the transfer moves.
+/// Waits for the answers to appends or to a snapshot, for as long as the transfer makes progress.
 struct TransferWatch {
     traffic: Traffic,
     progress: Progress,
@@ -336,11 +339,11 @@ fn encode(to: RaftId, request: &AppendEntriesRequest<Types>) -> io::Result<Vec<u
     Ok(frames)
 }
 
-/// What was sent on a stream of appends.
+/// Counts the requests that were sent on a stream of appends.
 #[derive(Default)]
 struct AppendCounts {
     requests: AtomicU64,
-    /// Signals each request.
+    /// Wakes the reader of the answers after each request.
     another: Notify,
 }
 
@@ -358,7 +361,7 @@ impl AppendAnswers {
         loop {
             let due = self.sent.requests.load(Ordering::SeqCst) > self.received;
             let answer = self.reader.next::<AppendAnswer>();
-            // A timer would wake an idle leader for nothing.
+            // Use a timeout only if an answer is due. A timer would wake an idle leader for nothing.
             let answer = match due {
                 true => self.watch.unless_silent(answer).await,
                 false => tokio::select! {
@@ -412,8 +415,8 @@ impl NetStreamAppend<Types> for Link {
 impl NetVote<Types> for Link {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
-        // A winner would wait for its own vote anyway, and openraft would count that time as lost contact with its
-        // majority.
+        // Return the answer only after this candidate's own vote is on disk. A winner must wait for that anyway, and
+        // openraft would count a later wait as lost contact with its majority.
         self.election.written().await;
         answer
     }
@@ -523,17 +526,18 @@ fn misunderstood(answer: &Answer) -> RpcError {
     RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
 }
 
-/// The shortest limit on silence. It is far longer than an fsync of any disk that still works.
+/// The smallest value of [`Deadlines::silence`]. It is far longer than an fsync of any disk that still works.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(60);
 /// While an answer is overdue, the leader checks this often whether the transfer makes progress.
 const LOOK: Duration = Duration::from_secs(1);
 /// A follower learns the commit index within this time, which bounds the age of the state that it serves. Heartbeats at
 /// this interval or a shorter one are enough for that.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(50);
-/// If heartbeats are rarer, an empty append waits this long for another append to replace it.
+/// If heartbeats are too rare to carry the commit index, an empty append waits this long for another append to replace
+/// it.
 const COMMIT_WAITS: Duration = Duration::from_millis(5);
-/// The first append of a stream may carry this many bytes that the follower may already have. They take 26 ms at
-/// 10 Mbit/s. For more, the leader spends a round trip to ask.
+/// The first append of a stream may carry this many bytes that the follower may already have. They take 26 ms at 10
+/// Mbit/s. For a larger append, the leader first spends a round trip to ask what the follower has.
 const SENT_UNASKED: usize = 32 << 10;
 /// The pause between two attempts to reach a voter that does not answer.
 const BACKOFF: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Notices, on the leader, a log that commits nothing and voters that store nothing.
+//! Runs on the leader, and reports a trouble if the log commits nothing or if a voter stores no new entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::types::moment;
 use crate::control::Control;
 use crate::troubles::{TroubleKind, Troubles};
 
-/// A position counts as stuck if it has had work to do, and has not moved, for this long.
+/// A position in the log counts as stuck if it should advance, but has not done so for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Reports both kinds of trouble while this node leads. It returns when Raft has ended.
+/// Reports a stalled log and lagging voters while this node leads. It returns when Raft has ended.
 pub async fn watch(raft: Raft, control: Control, troubles: Troubles) {
     let mut server_metrics = raft.server_metrics();
     let mut progress = Progress::default();
@@ -58,7 +58,7 @@ impl Progress {
             else {
                 continue;
             };
-            // Everybody can see that a node without a session is down.
+            // A node without a session is already shown as down, so it needs no further report.
             if nodes.get(&name).is_none_or(|node| node.current.is_none()) {
                 continue;
             }
@@ -82,12 +82,13 @@ impl Progress {
     }
 }
 
-/// A position in the log, and since when it should have moved.
+/// A log index that should advance, and the time since which it has not.
 #[derive(Default)]
 struct Position(Option<(u64, Instant)>);
 
 impl Position {
-    /// For how long the position has been stuck, in words. It is `None` if it has moved lately or need not move.
+    /// The time for which the position has been stuck, as text. It is `None` if the position has advanced recently or
+    /// need not advance.
     fn stuck_for(&mut self, index: u64, should_move: bool) -> Option<String> {
         self.0.take_if(|(known, _)| *known != index || !should_move);
         let (_, since) = should_move.then(|| *self.0.get_or_insert((index, Instant::now())))?;

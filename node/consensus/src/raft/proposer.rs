@@ -31,30 +31,30 @@ use crate::troubles::WallClock;
 
 /// The most commands in one entry.
 const MOST_COMMANDS: usize = 1_024;
-/// The bytes of the commands in one entry: well below what the log and a frame take.
+/// The most bytes of commands in one entry. That is well below the limits of the log and of a frame.
 const MOST_BYTES: usize = 3 << 20;
-/// The most that one command may take, below what a frame does, with room for what stands around it.
+/// The most bytes of a single command. The rest of a frame is left for the entry around the command.
 const LARGEST_COMMAND: usize = FRAME_LIMIT - (64 << 10);
 /// Two ticks are at least this far apart.
 const TICK_GAP: Duration = Duration::from_millis(10);
-/// An idle leader ticks this often, so that cluster time is never far from the log.
+/// An idle leader writes a tick this often, so that the last stamp in the log is never far behind cluster time.
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
 /// The task that writes commands to the log.
 pub struct Proposer {
     /// The Raft instance that takes the entries.
     pub raft: Raft,
-    /// The state.
+    /// The replicated state.
     pub published: watch::Receiver<Published>,
-    /// Who leads.
+    /// The current leader and this node's role.
     pub leadership: watch::Receiver<Leadership>,
     /// The waiting commands.
     pub proposals: mpsc::Receiver<Proposal>,
     /// The waiting messages for mailboxes. They enter the log after all other waiting commands.
     pub mail: mpsc::Receiver<Proposal>,
-    /// The wall clock.
+    /// The wall clock for the stamps of entries.
     pub wall: WallClock,
-    /// For how long a new leader may take a dead node for alive.
+    /// The time for which a new leader starts no cron jobs, because it may still consider a dead node alive.
     pub doubts_nodes_for: Duration,
     /// Records how long each entry takes until it is applied.
     pub took: Durations,
@@ -75,7 +75,7 @@ impl Clock {
         self.stamp + self.at.elapsed()
     }
 
-    /// A restore can move the time of the state ahead of this clock.
+    /// Moves this clock forward to `stamp` if it is behind. A restore can move the state's time ahead of the clock.
     fn keep_up_with(&mut self, stamp: Duration) {
         if stamp > self.now() {
             *self = Self { stamp, at: Instant::now() };
@@ -165,8 +165,8 @@ impl Proposer {
             if waiting.is_empty() && !is_tick {
                 continue;
             }
-            // Due schedules go first, so that a new spec cannot remove a time that has already come. If they have kept
-            // all other commands out of an entry, those get the next one.
+            // Due schedules go first, so that a new spec cannot remove a cron time that is already due. If they have
+            // kept all other commands out of an entry, those commands get the next entry.
             let others = waiting.len();
             if !is_turn_of_others && let Some(command) = self.scheduled(round, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
@@ -177,7 +177,8 @@ impl Proposer {
         }
     }
 
-    /// Makes the waits of `stop_after` count on this leader's clock. Returns whether that is in the log.
+    /// Restarts the countdowns of `stop_after`, so that they run on this leader's clock. Returns whether the command
+    /// was applied.
     async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
         let (proposal, outcome) = Proposal::new(Command::RestartCountdowns, None);
         self.write(clock, id, &mut vec![proposal]).await;
@@ -188,7 +189,7 @@ impl Proposer {
         is_written
     }
 
-    /// Answers the writes for which a voter has no memory.
+    /// Refuses the writes for which a voter has no memory.
     fn refuse_without_memory(&self, waiting: &mut Vec<Proposal>) {
         let cluster = self.published.borrow().cluster.clone();
         let mut admission = Admission::new(&cluster, &self.capacities);
@@ -317,7 +318,7 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
     (commands, replies)
 }
 
-/// Refuses the commands that no entry can take. An entry that is larger than a frame would stop replication for good.
+/// Refuses the commands that are too large for an entry. An entry that exceeds a frame would stop replication forever.
 fn refuse_too_large(waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.bytes > LARGEST_COMMAND) {
         let what = format!("{} bytes in one request", proposal.bytes);
@@ -419,7 +420,7 @@ mod tests {
             on_their_way += 1;
         }
         assert_eq!(on_their_way, 5, "5 MiB");
-        // What is said of messages has room whatever is sent, and its place among all else.
+        // Settlements have a budget of their own, and keep their place among the ordinary commands.
         let (mut settled, _settled) = proposal(None);
         settled.command = said_of_messages(vec![Word::Returned]);
         settled.room = lane.settled_room(3 << 20).await;

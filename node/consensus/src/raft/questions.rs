@@ -13,7 +13,8 @@ use super::Raft;
 use super::types::{RaftId, moment};
 use crate::control::RaftQuestion;
 
-/// Answers requests. Each transfer runs in a task of its own, and may take up to `limit`.
+/// Answers the requests that list members or transfer leadership. Each transfer runs in a task of its own, and may take
+/// up to `limit`.
 pub async fn answer(raft: Raft, own: RaftId, mut questions: mpsc::Receiver<RaftQuestion>, limit: Duration) {
     while let Some(question) = questions.recv().await {
         match question {
@@ -64,10 +65,8 @@ pub(super) fn members(raft: &Raft) -> Vec<MemberRow> {
     rows
 }
 
-/// Transfers leadership from this node, and returns the new leader within `limit`.
-///
-/// # Errors
-/// The transfer has failed. The text says why, and what to do.
+/// Transfers leadership from this node, and returns the new leader within `limit`. The text of an error says why the
+/// transfer failed, and what to do.
 pub(super) async fn transfer(
     raft: &Raft,
     own: RaftId,
@@ -161,7 +160,7 @@ fn choose(
 /// A voter counts as up if it has answered within this time, and a transfer waits as long for a silent one. That covers
 /// many heartbeats in a LAN, and two in a wide area network.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// The pause between two checks of who answers.
+/// The pause before a transfer checks again which voters answer.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[cfg(test)]

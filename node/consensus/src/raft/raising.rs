@@ -4,9 +4,10 @@
 //! If the state follows older rules than this build knows, the leader asks every member for its version. It proposes
 //! the lowest answer if all voters have answered and that version is higher than the state's.
 //!
-//! A learner counts if it answers, because it may soon be promoted, and that would be refused if it did not know the
-//! rules. A voter that is silent, or that answers with another Raft id, prevents the raise, because its version is
-//! unknown. A voter that later returns with an older program notices the newer state, and stops with an error.
+//! The version of a learner counts if the learner answers. It may soon be promoted, which would be refused if it did
+//! not know the rules. A voter that is silent, or that answers with another Raft id, prevents the raise, because its
+//! version is unknown. A voter that later returns with an older program notices the newer state, and stops with an
+//! error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,8 @@ use super::types::{RaftId, Voter};
 use super::wire::Introduction;
 use crate::control::Control;
 
-/// The pause between two rounds of requests while a voter has older rules or is silent. An upgrade takes minutes.
+/// The pause between two rounds of requests while a voter has older rules or is silent. It can be this long because an
+/// upgrade takes minutes anyway.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Raises the rules whenever possible. This never returns. `known` is the newest version that this node knows.
@@ -48,7 +50,8 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
     }
 }
 
-/// Warns if the cluster uses newer rules than the version that `--hold-rules` names. The operator then has no way back.
+/// Warns if the cluster uses newer rules than the version that `--hold-rules` names. The operator can then no longer
+/// downgrade to that version.
 pub async fn warn_if_above(control: Control, held: u32) {
     let mut published = control.published.clone();
     let above = published.wait_for(|now| now.cluster.head.rules > held).await.map(|now| now.cluster.head.rules);
@@ -64,8 +67,7 @@ pub async fn warn_if_above(control: Control, held: u32) {
 
 /// The newest version that all voters know, and all learners that answer. `own` is the version of this node.
 ///
-/// # Errors
-/// A voter did not name its version. The text says which, and why.
+/// This fails if a voter does not report its version. The error names the voter and the reason.
 async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, String> {
     let membership = raft.server_metrics().borrow_watched().membership_config.membership().clone();
     // During a change of members, this includes the voters of both configurations.
@@ -133,7 +135,7 @@ mod tests {
         let least = |said: Vec<(RaftId, Said)>| least(4, &voters, &learners, &said.into_iter().collect());
         assert_eq!(least(vec![says(2, 5), says(3, 9)]), Ok(4));
         assert_eq!(least(vec![says(2, 5), says(3, 2)]), Ok(2));
-        // A learner counts where it is there, and is itself.
+        // A learner counts only if it answers with the expected Raft id.
         assert_eq!(least(vec![says(2, 5), says(3, 9), says(8, 3)]), Ok(3));
         assert_eq!(least(vec![says(2, 5), says(3, 9), (8, says(7, 1).1)]), Ok(4));
         assert_eq!(least(vec![says(2, 5), says(3, 9), (8, Err("gone".into()))]), Ok(4));

@@ -1,9 +1,11 @@
 //! The server side of Raft. It checks the sender of each request, and passes the request to openraft.
 //!
-//! A voter's certificate proves its name, and its messages claim a Raft id. If the membership has that id, it must
-//! belong to that name. An unknown id is accepted only from a name that the membership or the directory lists. Two
-//! cases need that. A wiped voter returns with a new id, and a follower that is behind may learn that id only from this
-//! voter's own appends. A node that waits to be added knows only the names in the directory.
+//! A voter's certificate proves its name, and its messages claim a Raft id. If the membership has that id, the id must
+//! belong to that name. An unknown id is accepted only from a name that the membership or the directory lists.
+//!
+//! Two cases need unknown ids. First, a wiped voter returns with a new id and may become the leader. A follower that is
+//! behind then learns the id only from that leader's appends. Second, a node that waits to be added knows only the
+//! names in the directory.
 //!
 //! A request for another Raft id than this voter's is refused. It was meant for the voter that ran here before the data
 //! was lost. It also shows that a cluster exists, so an empty node must not create a second one.
@@ -41,21 +43,21 @@ use crate::storage::snapshot::SnapshotStore;
 /// Serves the streams of other voters. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    /// Raft.
+    /// The Raft instance.
     pub raft: Raft,
     /// The log. A leader that contradicts its committed entries is refused.
     pub log: LogStore,
     /// Receives the leader's snapshots.
     pub snapshots: SnapshotStore,
-    /// This node.
+    /// The name of this node.
     pub own: NodeName,
     /// The nodes that may send requests besides the members.
     pub directory: Directory,
-    /// Records the signs of a cluster.
+    /// Records whether a request has shown that a cluster exists.
     pub evidence: Evidence,
-    /// The newest version of the rules to which this node agrees.
+    /// The newest version of the rules that this node offers to use.
     pub rules: u32,
-    /// Pre-votes are refused while this election is under way.
+    /// The state of the current election. Pre-votes are refused while an election is under way.
     pub election: Election,
 }
 
@@ -78,8 +80,7 @@ impl Evidence {
 impl Service {
     /// Serves one stream of [`pando_protocol::message::Channel::RaftAppend`] until its leader closes it or is deposed.
     ///
-    /// # Errors
-    /// The stream ended early. The caller need not react.
+    /// An error only means that the stream ended early, so the caller need not react.
     pub async fn serve_append(&self, stream: IncomingStream) -> io::Result<()> {
         if stream.purpose == Some(Purpose::Heartbeats) {
             return self.serve_heartbeats(stream).await;
@@ -92,7 +93,7 @@ impl Service {
                 Ok(request) => request.map(|request| (request, (reader, service, peer, refusal))),
                 Err(error) => {
                     tracing::debug!(%peer, %error, "an append was refused");
-                    // This is the only refusal, because it ends the stream.
+                    // A refusal ends the stream, so the cell is set at most once.
                     let _ = refusal.set(error.to_string());
                     None
                 }
@@ -127,9 +128,11 @@ impl Service {
         Ok(())
     }
 
-    /// Openraft answers a heartbeat only when all earlier entries are on disk, so a slow disk would end every lease.
-    /// But the leader takes the answer only as proof that this voter still follows it, never as proof of what is
-    /// stored. So this function answers as soon as the vote matches.
+    /// Answers a heartbeat as soon as the vote matches, without waiting for the disk.
+    ///
+    /// Openraft answers only when all earlier entries are on disk, so a slow disk would end every lease. The early
+    /// answer is safe, because the leader uses it only as proof that this voter still follows it, and never as proof of
+    /// what is stored.
     async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (vote, previous, is_empty) = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.entries.is_empty());
         let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
@@ -146,8 +149,7 @@ impl Service {
 
     /// Serves one stream of [`pando_protocol::message::Channel::RaftCall`].
     ///
-    /// # Errors
-    /// The answer could not be sent. The caller need not react.
+    /// An error only means that the request or its answer was lost, so the caller need not react.
     pub async fn serve_call(&self, stream: IncomingStream) -> io::Result<()> {
         let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
         let Envelope { to, request } = in_time(reader.expect::<Envelope>()).await??;
@@ -222,8 +224,9 @@ impl Service {
         }
     }
 
-    /// A transfer overrides the lease of whichever leader this voter follows. That is safe, because Pando confirms
-    /// reads and leases with a majority, and never with openraft's lease.
+    /// Converts a ballot into openraft's request. The ballot of a transfer overrides the lease of whichever leader this
+    /// voter follows. That is safe, because Pando confirms reads and leases with a majority, and never with openraft's
+    /// lease.
     async fn vote_request(&self, ballot: Ballot) -> io::Result<VoteRequest<Types>> {
         let mut request = VoteRequest::from(ballot);
         if ballot.transfer {
@@ -233,8 +236,9 @@ impl Service {
         Ok(request)
     }
 
-    /// Openraft drops a transfer unless the leader's last entry is on disk here within an election timeout. It is
-    /// enough to have that entry in memory, because the vote of this candidate is synced behind it.
+    /// Passes a transfer of leadership to openraft, but requires the leader's last entry only in memory. Openraft would
+    /// drop the transfer unless that entry is on disk within an election timeout. Memory is enough, because this
+    /// candidate's vote is synced after the entry.
     async fn take_transfer(&self, request: TransferLeaderRequest<Types>) -> io::Result<TransferLeaderResponse<Types>> {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.map_err(io::Error::other)?;
         let missing = request.last_log_id().copied().filter(|needed| Some(*needed) > last);
@@ -275,7 +279,8 @@ impl Service {
         let word = match self.take_snapshot(to, header, peer, reader, writer).await {
             Ok(vote) => SnapshotProgress::Installed(vote.into()),
             Err(error) => {
-                // The receiver logs this too. Its own disk may be full, and then its operator must act.
+                // Log the failure here as well as on the leader. This node's disk may be full, and then its operator
+                // must act.
                 let why = format!("{:#}", anyhow::Error::new(error));
                 tracing::warn!(%peer, why, "the leader's snapshot cannot be installed; the leader will send it again");
                 SnapshotProgress::Failed(why)
@@ -366,7 +371,7 @@ fn check_sender(
     }
 }
 
-/// Ends a stream, and keeps it until its last answer has arrived or the time is up.
+/// Finishes a stream, and keeps it open until the peer has received the last answer or the time limit has passed.
 async fn finish(writer: &mut FrameWriter) {
     writer.finish();
     _ = in_time(writer.stopped()).await;
@@ -388,7 +393,8 @@ fn senseless(why: String) -> io::Error {
 const STEP: Duration = Duration::from_secs(10);
 /// The time between two reports while a snapshot is installed.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
-/// A larger entry is decoded on another thread, because heartbeats would wait for it.
+/// The largest entry that is decoded on Raft's thread, in bytes. A larger one would delay heartbeats, so another thread
+/// decodes it.
 const READ_IN_PLACE: usize = 32 << 10;
 /// The most bytes of entries in one append. A follower holds them in memory at once.
 const APPEND: usize = 64 << 20;

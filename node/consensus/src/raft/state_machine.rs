@@ -6,8 +6,9 @@
 //!   trigger snapshot ──► clone (a few pointers) ──► write and verify on another thread ──► SnapshotStore
 //! ```
 //!
-//! The state lives in memory. The disk has the newest snapshot and the log after it. A start loads the snapshot and
-//! applies that log again, so its events are published again, with the same numbers.
+//! The state lives in memory. The disk has the newest snapshot and the log after it. At its start, a node loads the
+//! snapshot and applies that log again. It therefore publishes the events of those entries again, with the same
+//! numbers.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -35,7 +36,8 @@ use crate::storage::format::{SnapshotMeta, StoredMembership};
 use crate::storage::log::not_understood;
 use crate::storage::snapshot::{Header, Snapshot, SnapshotStore};
 
-/// The most entries, and bytes, that go to the rules' thread together. A replay would be slow if each went alone.
+/// The most entries, and the most bytes, that are passed to the rules' thread at once. A replay would be slow if each
+/// entry were passed alone.
 const ENTRIES_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
@@ -46,8 +48,8 @@ pub struct Rules {
     pub apply: fn(&mut Cluster, Stamp, Command) -> Applied,
     /// Returns the version of the rules that a state follows.
     pub version: fn(&Cluster) -> u32,
-    /// The newest version that this build knows. A newer state stops the node, because it would diverge from the
-    /// others.
+    /// The newest version of the rules that this build knows. A state with a newer version stops the node, because the
+    /// node would diverge from the other voters.
     pub known: u32,
 }
 
@@ -64,9 +66,11 @@ impl Rules {
 /// A snapshot in openraft's form.
 pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, Snapshot>;
 
-/// Writes failed trees, and who did what, into the log of the node, which outlives the events.
+/// Writes two kinds of events to the node's own log, which keeps them longer than the state does: failed trees, and
+/// changes that a request has made.
 ///
-/// After a start, the node applies entries again. It skips their events, which are older than `started`.
+/// After a start, the node applies old entries again. This function skips their events, because they are older than
+/// `started`.
 fn log_events(events: &[Event], started: u64) {
     let since = started.saturating_sub(LOGGED_AGAIN_MS);
     for event in events.iter().filter(|event| event.wall >= since) {
@@ -91,7 +95,7 @@ pub struct StateMachine {
     cluster: Cluster,
     applied: Option<LogId>,
     membership: Arc<StoredMembership>,
-    /// As [`Published::at`].
+    /// When the newest stamp was applied. See [`Published::at`].
     at: Instant,
     panics: u64,
     /// When this machine was opened, in milliseconds of the wall clock.
@@ -109,8 +113,7 @@ impl StateMachine {
     /// It also returns the watch on the state and the feed of events. The state is published after each entry, before
     /// its proposer is answered.
     ///
-    /// # Errors
-    /// [`StorageError::Damaged`] with the path of the snapshot, or [`StorageError::NewerRules`].
+    /// This fails if the snapshot is damaged, or if it needs newer rules than this build knows.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(
         snapshots: SnapshotStore,
@@ -153,14 +156,15 @@ impl StateMachine {
         self
     }
 
-    /// A token that is cancelled when the state machine is dropped. Raft drops it if the rules panic outside a
-    /// command's first attempt, and Raft's core then keeps running for a while.
+    /// A token that is cancelled when the state machine is dropped. Raft drops the state machine after a panic that is
+    /// not caught as the panic of a single command. Raft's core then keeps running for a while, so this token is the
+    /// earlier signal.
     pub fn end(&self) -> CancellationToken {
         self.end.token().clone()
     }
 
-    /// Moves the state into a second machine for another thread. That machine must take the place of this one
-    /// afterwards.
+    /// Moves the state into a copy of this machine, which can be sent to another thread. The caller must afterwards
+    /// replace this machine with the copy.
     fn lend(&mut self) -> Self {
         Self {
             cluster: std::mem::take(&mut self.cluster),
@@ -251,7 +255,7 @@ fn size_of_entry(entry: &Entry) -> usize {
 /// The result of applying a batch.
 #[derive(Debug, Default)]
 struct BatchResult {
-    /// One for each command, in order.
+    /// The outcome of each command, in order.
     outcomes: Vec<Outcome>,
     events: Vec<Event>,
     /// The position and the panic message of each command that panicked.
@@ -264,12 +268,11 @@ struct BatchResult {
 /// A panic may leave the state half changed. So this function keeps a clone from before, and applies the earlier
 /// commands to it again. It then takes a new clone, so no command is applied more than twice, however many panic.
 ///
-/// # Errors
-/// The batch cannot be decoded, because a newer build wrote it.
+/// This fails if the batch cannot be decoded because a newer build wrote it.
 ///
 /// # Panics
-/// If a command that succeeded panics when it is applied again. The rules are then not deterministic, so the voters may
-/// differ, and Raft must stop on this node.
+/// Panics if a command that succeeded panics when it is applied again. The rules are then not deterministic, so the
+/// voters may differ, and Raft must stop on this node.
 fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<BatchResult, CodecError> {
     let Batch { stamp, commands } = sealed.open()?;
     let mut result = BatchResult::default();
@@ -375,7 +378,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let index = self.applied.map(|applied| applied.index);
         tracing::info!(index, "replaced the state with a snapshot from the leader");
         self.publish();
-        // Freeing a large state takes long.
+        // Freeing a large state takes long, so another thread does it.
         Pool::Work.run(async move { stand_aside(|| drop(former)) }).await;
         Ok(())
     }
@@ -385,8 +388,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// Writes a snapshot of the state from which it was created. It is used only once, and the writing thread frees that
-/// state.
+/// Writes one snapshot of a clone of the state. The thread that writes the snapshot also frees the clone.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
     snapshots: SnapshotStore,
@@ -409,8 +411,11 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-/// The time at which the stamp of an installed snapshot counts as applied. The age of the snapshot is unknown. But
-/// cluster time has reached at least the last known stamp, `before`, plus the time since that was applied, `at`.
+/// Returns the instant at which the `stamp` of an installed snapshot counts as applied, such that cluster time does not
+/// go back.
+///
+/// The age of the snapshot is unknown. But cluster time has reached at least the last known stamp `before`, plus the
+/// time since that stamp was applied at `at`.
 fn carried_over(before: Duration, at: Instant, stamp: Duration) -> Instant {
     let now = Instant::now();
     now - (before + (now - at)).saturating_sub(stamp)

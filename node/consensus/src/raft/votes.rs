@@ -1,16 +1,17 @@
 //! Writes votes so that an election waits for few fsyncs, and keeps new campaigns from interrupting a slow one.
 //!
-//! Left alone, openraft waits for five fsyncs in a row before a new leader can answer a beat. Two remain:
+//! By default, openraft waits for five fsyncs in a row before a new leader can answer a beat. With this module, only
+//! two remain:
 //!
 //! ```text
 //!   candidate   ├ its vote ─────┤ ├ first entry ──┤
 //!   voter        ├ its vote ─────┤ ├ first entry ──┤
 //! ```
 //!
-//! - A candidate asks for votes while its own vote is being written, and leads only once that is on disk. If it crashes
-//!   earlier, it has done nothing in that term but ask.
-//! - Openraft saves a vote again when its candidate has won, with the flag `committed`. That write is left out. The
-//!   flag promises nothing to anybody, and a restarted voter learns it again from the next heartbeat.
+//! - A candidate asks for votes while its own vote is being written, and leads only once that vote is on disk. If it
+//!   crashes earlier, it has only sent requests in that term, which is harmless.
+//! - Openraft saves a vote again when its candidate has won, with the flag `committed`. This module skips that write.
+//!   No other voter relies on the flag, and a restarted voter learns it again from the next heartbeat.
 
 use std::io;
 use std::time::Duration;
@@ -25,26 +26,29 @@ use tokio::time::Instant;
 use super::types::{Entry, LogId, RaftId, Types, Vote};
 use crate::storage::log::LogStore;
 
-/// A voter backs off after this many failed terms in a row. One candidate that lacks an entry already costs two.
+/// A voter backs off after this many failed terms in a row. A single candidate that lacks an entry already uses up two
+/// terms.
 const FREE_TERMS: u32 = 3;
 /// The pause after further failed terms doubles at most this often.
 const MOST_DOUBLINGS: u32 = 4;
 
-/// Tells whether this voter should let the election under way run its course. Clones share the state.
+/// Tracks whether an election is under way, so that this voter does not interrupt it with a new campaign. Clones share
+/// the state.
 #[derive(Debug, Clone, Default)]
 pub struct Election(watch::Sender<ElectionState>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct ElectionState {
     is_writing: bool,
-    /// The disks of the other voters get as much time again as the last write took here.
+    /// The time until which the election counts as under way. After its own write, this voter allows the same time
+    /// again for the disks of the other voters.
     under_way_until: Option<Instant>,
     /// The end of the pause after failed terms.
     paused_until: Option<Instant>,
 }
 
 impl Election {
-    /// Whether a vote is being written, or has just been. This voter then supports no new campaign.
+    /// Whether this voter is writing a vote, or has just written one. It then supports no new campaign.
     pub(super) fn is_under_way(&self) -> bool {
         let state = *self.0.borrow();
         state.is_writing || state.under_way_until.is_some_and(|end| Instant::now() < end)
@@ -60,7 +64,8 @@ impl Election {
         _ = self.0.subscribe().wait_for(|state| !state.is_writing).await;
     }
 
-    /// Waits until the current vote is written, and until the other voters have had as long again for theirs.
+    /// Waits until the current vote is written, and then for the same time again, so that the other voters can write
+    /// theirs.
     pub(super) async fn settled(&self) {
         self.written().await;
         let end = self.0.borrow().under_way_until;
@@ -70,7 +75,8 @@ impl Election {
     }
 }
 
-/// A log that writes votes as the module documentation describes.
+/// A wrapper of the Raft log that saves fsyncs on votes and tracks the [`Election`]. The module documentation has the
+/// details.
 #[derive(Debug)]
 pub struct VotingLog {
     log: LogStore,
@@ -80,7 +86,7 @@ pub struct VotingLog {
     timeout: Duration,
     /// The vote that openraft has saved last.
     last: Option<Vote>,
-    /// The terms that this voter has seen since it last knew a leader.
+    /// The number of terms that this voter has seen since it last knew a leader.
     terms: u32,
     own_vote: Option<JoinHandle<io::Result<()>>>,
 }
@@ -131,7 +137,8 @@ impl RaftLogStorage<Types> for VotingLog {
     }
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        // Openraft asks this at its start. A restarted voter then follows its former leader without a write.
+        // Openraft calls this at its start, so load the saved vote here. A restarted voter can then follow its former
+        // leader without a write.
         if self.last.is_none() {
             self.last = self.log.read_vote().await?;
         }

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Every request that counts toward a majority names the Raft id of its receiver. A voter that lost its data folder
-//! answers at the same address and under the same name, but with a new id. It must not acknowledge entries or vote in
-//! place of its former self.
+//! answers at the same address and under the same name, but with a new id. It must not acknowledge entries or vote
+//! under its old id.
 
 mod conversions;
 
@@ -40,23 +40,24 @@ pub struct Senseless(String);
 /// A term and its leader or candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TermLeader {
-    /// The term.
+    /// The Raft term.
     pub term: u64,
-    /// The voter.
+    /// The Raft id of the leader or candidate.
     pub node: RaftId,
 }
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogId {
-    /// The leader that wrote it.
+    /// The leader that wrote the entry.
     pub leader: TermLeader,
-    /// The index, counted from 0.
+    /// The index of the entry, counted from 0.
     #[serde(deserialize_with = "possible_index")]
     pub index: u64,
 }
 
-/// Refuses the largest index in any message. No log reaches it, and every receiver computes the index that follows.
+/// Refuses the index `u64::MAX` in any message. No log reaches it, and the receiver would overflow when it computes the
+/// next index.
 fn possible_index<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     match u64::deserialize(deserializer)? {
         u64::MAX => Err(serde::de::Error::custom(format_args!("no entry can have the index {}", u64::MAX))),
@@ -64,30 +65,30 @@ fn possible_index<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::
     }
 }
 
-/// A vote.
+/// A voter's vote for a candidate in one term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// The term and the candidate.
     pub leader: TermLeader,
-    /// Whether a majority has granted it.
+    /// Whether a majority has granted the vote.
     pub committed: bool,
 }
 
 /// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its position.
+    /// The position of the entry in the log.
     pub log_id: LogId,
-    /// What it carries.
+    /// The content of the entry.
     pub payload: Payload,
 }
 
-/// What an entry carries.
+/// The content of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
     /// No content. This is the first entry of each leader.
     Blank,
-    /// Commands.
+    /// A batch of commands for the rules.
     Batch(Batch),
     /// The membership from this entry on.
     Membership(Membership),
@@ -105,9 +106,9 @@ pub struct Membership {
 /// A voter or learner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftMember {
-    /// Its name.
+    /// The name of the member.
     pub name: Option<NodeName>,
-    /// `host:port`.
+    /// The address of the member, as `host:port`.
     pub address: String,
 }
 
@@ -120,9 +121,9 @@ pub struct AppendHeader {
     pub vote: Vote,
     /// The position before the first entry.
     pub previous: Option<LogId>,
-    /// How far the leader's log is committed.
+    /// The last entry that the leader knows to be committed.
     pub committed: Option<LogId>,
-    /// How many [`Entry`] frames follow.
+    /// The number of [`Entry`] frames that follow.
     pub entries: u32,
 }
 
@@ -142,14 +143,14 @@ pub enum AppendAnswer {
 /// A request and its receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The Raft id of the receiver. It is `None` if the sender does not know it yet, which only the requests of
-    /// `neighbours` allow.
+    /// The Raft id of the receiver, or `None` if the sender does not know it yet. Only [`Request::WhoAreYou`],
+    /// [`Request::ClusterExists`] and [`Request::HaveYouTakenPart`] allow `None`.
     pub to: Option<RaftId>,
     /// The request.
     pub request: Request,
 }
 
-/// One request.
+/// A Raft request other than an append.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Asks for a vote.
@@ -158,7 +159,7 @@ pub enum Request {
     PreVote(Ballot),
     /// Announces a transfer of leadership. The named voter campaigns, and the others may vote for it at once.
     Transfer(Transfer),
-    /// [`Chunk`]s follow.
+    /// Begins the transfer of a snapshot. Its [`Chunk`]s follow on the same stream.
     Snapshot(SnapshotHeader),
     /// Asks for an [`Introduction`].
     WhoAreYou,
@@ -172,11 +173,11 @@ pub enum Request {
 /// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The vote asked for.
+    /// The vote that the candidate asks for.
     pub vote: Vote,
-    /// How far the candidate's log reaches.
+    /// The last entry in the candidate's log.
     pub last: Option<LogId>,
-    /// Whether voters should grant the vote even if they still hear from a leader.
+    /// Whether voters should grant the vote even if they still get heartbeats from a leader.
     pub transfer: bool,
 }
 
@@ -187,7 +188,7 @@ pub struct Transfer {
     pub from: Vote,
     /// The voter that should lead next.
     pub to: RaftId,
-    /// The last entry that this voter must have first.
+    /// The last entry that the next leader must have before it campaigns.
     pub last: Option<LogId>,
 }
 
@@ -196,27 +197,27 @@ pub struct Transfer {
 pub struct SnapshotHeader {
     /// The vote of the leader.
     pub vote: Vote,
-    /// The last entry in it.
+    /// The last entry that the snapshot covers.
     pub last: Option<LogId>,
-    /// The entry that set the membership in it.
+    /// The entry that set the snapshot's membership.
     pub membership_at: Option<LogId>,
-    /// That membership.
+    /// The membership as of the snapshot.
     pub membership: Membership,
 }
 
 /// A piece of a snapshot. The pieces need not match those in which it was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
-    /// At most 1 MiB.
+    /// The next bytes of the snapshot, at most 1 MiB.
     pub bytes: Bytes,
     /// Whether this is the last chunk. A stream that ends without it was cut off.
     pub last: bool,
 }
 
-/// The reports of a snapshot's receiver.
+/// A progress report from the receiver of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotProgress {
-    /// A chunk was taken.
+    /// The receiver has stored a chunk.
     Taken,
     /// All chunks have arrived, and the snapshot is being checked and installed.
     Installing,
@@ -245,11 +246,11 @@ pub enum Answer {
 /// A voter's answer to a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteAnswer {
-    /// The voter's own vote now.
+    /// The voter's current vote.
     pub vote: Vote,
-    /// Whether it is granted.
+    /// Whether the voter grants the requested vote.
     pub granted: bool,
-    /// How far the voter's log reaches.
+    /// The last entry in the voter's log.
     pub last: Option<LogId>,
 }
 
@@ -262,27 +263,28 @@ pub enum TransferAnswer {
     VoteChanged {
         /// The vote in the request.
         expected: Vote,
-        /// The vote now.
+        /// The receiver's current vote.
         actual: Vote,
     },
     /// The receiver's log is behind.
     NotFlushed {
-        /// The entry that it needs.
+        /// The entry that the receiver needs.
         expected: Option<LogId>,
-        /// The last entry that it has.
+        /// The last entry that the receiver has.
         actual: Option<LogId>,
     },
 }
 
-/// What a node says about itself before a cluster is created, a member is added or the rules are raised.
+/// A node's description of itself. Other nodes ask for it before they create a cluster, add a member or raise the
+/// rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
-    /// Its name.
+    /// The name of the node.
     pub name: NodeName,
-    /// Its Raft id, which belongs to its data folder.
+    /// The Raft id of the node, which belongs to its data folder.
     pub raft_id: RaftId,
-    /// Whether it has ever stored an entry or a vote.
+    /// Whether the node has ever stored an entry or a vote.
     pub initialised: bool,
-    /// The newest version of the rules that it knows.
+    /// The newest version of the rules that the node knows.
     pub rules: u32,
 }

@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 use super::lease_task::LeaseTaskHandle;
 use crate::control::Control;
 
-/// Serves the beats of `node` until its stream ends. This waits for nothing but the next beat.
+/// Serves the beats of `node` until its stream ends. This never waits for an answer, so a slow proof cannot delay later
+/// beats.
 pub async fn serve(
     node: NodeName,
     mut messages: mpsc::Receiver<RunnerWord>,

@@ -18,7 +18,7 @@ use crate::control::Control;
 /// The most payload bytes in one message, unless a single delivery is larger. Waiting deliveries share a message. The
 /// limit lets the sender see progress even if the runner is slow.
 const BYTES_AT_ONCE: u64 = 256 << 10;
-/// The shortest time between two counts of a full window.
+/// While the runner's window is full, the leader pauses this long before it counts the runner's unsettled bytes again.
 const RECOUNT: Duration = Duration::from_millis(10);
 
 /// Sends deliveries to `node` until one of the channels closes or the control plane ends.
@@ -31,11 +31,12 @@ pub async fn serve(
     let (mut changes, mut leadership) = (control.node_changes.subscribe(&node), control.leadership.clone());
     let mut feed = DeliveryFeed { node, control, sent: None, told_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
-        // Wait for room first, so that the deliveries that arrive meanwhile go into the same message.
+        // Wait for a free slot in the queue first, so that the deliveries that arrive meanwhile go into the same
+        // message.
         let Ok(room) = say.reserve().await else { return };
         if let Some(hands) = feed.next() {
             room.send(hands);
-            // Read the runner's reports between two messages, to learn how far it has come.
+            // Read the runner's reports between two messages, to learn which deliveries it has.
             while let Ok(message) = messages.try_recv() {
                 feed.hear(&message);
             }
@@ -62,11 +63,12 @@ struct DeliveryFeed {
     control: Control,
     /// The runner's session, once it is known, and the last delivery that the runner has or was sent.
     sent: Option<(SessionId, u64)>,
-    /// The version of the rules that the runner was last told, and its session at that time.
+    /// The version of the rules that was last sent to the runner, and its session at that time.
     told_rules: Option<(SessionId, u32)>,
-    /// The bytes that the runner can hold.
+    /// The most bytes of unsettled messages that the runner can hold.
     window: u64,
-    /// An upper bound of the bytes that the runner holds. They are counted exactly only if this reaches the window.
+    /// An upper bound of the bytes that the runner holds. The feed counts them exactly only if this bound reaches the
+    /// window.
     unsettled: u64,
 }
 
@@ -108,19 +110,20 @@ impl DeliveryFeed {
         self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| (hand.payload.len() + MAX_STATE) as u64);
         *newest = match hands.last() {
             Some(hand) => hand.number,
-            None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.
+            None => cluster.session(&self.node, *session)?.last_delivery, // All are already settled.
         };
         (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
     }
 }
 
-/// Whether both the rules and the runner of this session know effects. An older runner could not read the version.
+/// Whether both the cluster's rules and this session's runner support effects, such as a worker's follow-up messages.
+/// An older runner could not decode [`LeaderWord::Rules`].
 fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
     cluster.head.rules >= KEYS.since
         && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
-/// The bytes of the messages that a session holds and of the states that came with them, up to the delivery `newest`.
+/// The bytes of the unsettled messages of a session and of their keys' states, up to the delivery `newest`.
 fn held_bytes(cluster: &Cluster, session: &Session, newest: u64) -> u64 {
     let weights = session.deliveries.range(..=newest).filter_map(|(_, held)| {
         let mailbox = cluster.mailbox(&held.mailbox)?;

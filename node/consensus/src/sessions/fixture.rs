@@ -1,4 +1,4 @@
-//! A control plane that the test plays: one voter's rules on virtual time, without Raft.
+//! A fake control plane for tests. It runs one voter's rules on virtual time, without Raft.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,28 +20,28 @@ pub const LEASE: Duration = Duration::from_secs(2);
 /// A command, and the only leadership in which it may be written.
 type Proposed = (Option<u64>, Command);
 
-/// What the test switches while the plane runs.
+/// The fake control plane, with the switches that a test can change while it runs.
 #[derive(Debug)]
 pub struct Plane {
     pub control: Control,
     pub lease_task: LeaseTaskHandle,
-    /// Whether commands are committed; else their outcome is unknown.
+    /// Whether commands are committed. Otherwise their outcome is unknown.
     pub commits: Arc<AtomicBool>,
-    /// Whether a majority answers.
+    /// Whether proofs of leadership succeed.
     pub proves: Arc<AtomicBool>,
     /// The proofs that were requested, in order.
     pub proofs: Arc<Mutex<Vec<Urgency>>>,
     /// Whether the rules panic on exits.
     pub chokes: Arc<AtomicBool>,
-    /// Whether a command that was proposed stays without an outcome, and all behind it.
+    /// While this is true, proposed commands wait and get no outcome.
     pub stalls: watch::Sender<bool>,
-    /// All that was proposed, in order.
+    /// All proposed commands, in order.
     pub proposed: Arc<Mutex<Vec<Proposed>>>,
     led: watch::Sender<Leadership>,
 }
 
 impl Plane {
-    /// A plane that leads, with its lease task. Only inside a simulated runtime.
+    /// Starts a leading control plane and its lease task. Call this only inside [`simulated`].
     pub fn start() -> Self {
         let began = Instant::now();
         let first = Published {
@@ -111,7 +111,7 @@ impl Plane {
         plane
     }
 
-    /// Has a session granted without anybody hearing of it.
+    /// Grants a session without notifying the lease task or a runner.
     pub async fn grant(&self, nonce: u64) -> SessionId {
         match self.control.propose(Command::GrantSession(request(nonce))).await {
             Ok(Ok(Done::Granted(session))) => session,
@@ -160,12 +160,12 @@ impl Plane {
         proposed.iter().filter_map(nonce).collect()
     }
 
-    /// The leader loses its majority, or has it back.
+    /// Makes the leader lose or regain its majority.
     pub fn set_followed(&self, is_followed: bool) {
         self.led.send_modify(|led| led.without_since = (!is_followed).then(Instant::now));
     }
 
-    /// Another leadership of the same node begins.
+    /// Begins a new leadership of the same node.
     pub fn lead_again(&self) {
         self.led.send_modify(|led| led.round += 1);
     }

@@ -18,10 +18,11 @@ use crate::control::{Control, Urgency};
 
 /// The capacity of the task's queues. A beat that finds its queue full is dropped, and the runner soon sends another.
 const MESSAGES_WAITING: usize = 4_096;
-/// From this many nodes on, beats get rounds of heartbeats of their own. Their answers then leave before QUIC sends a
-/// separate acknowledgement, which it does after 25 ms. That saves more packets than the rounds cost.
+/// In a cluster with at least this many nodes, the leader starts extra rounds of heartbeats to prove its leadership for
+/// beats. The answers then leave within the 25 ms after which QUIC would send a separate acknowledgement. That saves
+/// more packets than the rounds cost.
 const MANY_NODES: usize = 200;
-/// The time between two such rounds.
+/// The shortest time between two extra rounds of heartbeats in a large cluster.
 const PROVE_EVERY: Duration = Duration::from_millis(15);
 
 /// A handle to the lease task.
@@ -66,7 +67,7 @@ impl LeaseTaskHandle {
         answer.await.unwrap_or_default()
     }
 
-    /// When the newest beat of a session arrived that this leader has answered in its current term.
+    /// The arrival time of the newest beat of a session that this leader has answered in its current term.
     pub async fn last_beat(&self, key: Key) -> Option<Instant> {
         let (reply, answer) = oneshot::channel();
         _ = self.messages.send(LeaseRequest::LastBeat(key, reply)).await;
@@ -125,7 +126,8 @@ impl LeaseTask {
         let mut waiting: Vec<ReceivedBeat> = Vec::new();
         let (mut is_proving, mut is_alone) = (false, leadership.borrow().without_since.is_some());
         let mut prove_at = Instant::now();
-        // No lease ends before this time. A search after each beat would take time with the square of the nodes.
+        // The time of the next search for expired leases. No lease ends earlier. A search after each beat would cost
+        // time that grows with the square of the number of nodes.
         let mut search_at = Instant::now();
         loop {
             let now = Instant::now();
@@ -135,7 +137,7 @@ impl LeaseTask {
                 leases.agree(now, self.sessions());
             }
             if search_at <= now {
-                // This leader has lost its majority, so the runners may not be to blame for their silence. An end that
+                // If this leader has lost its majority, the runners may not be to blame for their silence. An end that
                 // it proposed now would be committed just when they come back.
                 if leadership.borrow().without_since.is_some() {
                     leases.count_afresh(now);
@@ -208,9 +210,8 @@ impl LeaseTask {
         }));
     }
 
-    /// Answers the beats that arrived before a successful proof of leadership began. Only that proof shows that a
-    /// session which the state lacks is over. A deposed leader would not know the sessions that its successor has
-    /// granted.
+    /// Answers the beats that arrived before a successful proof of leadership began. Even the answer "this session is
+    /// over" needs that proof, because a deposed leader does not know the sessions that its successor has granted.
     fn judge(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
         // Clone only the nodes. If this thread held the last reference to a whole state, it would have to free it.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
@@ -226,8 +227,8 @@ impl LeaseTask {
         }
     }
 
-    /// Proposes the end of a session, but only within the leadership `round`. A leader in between may have renewed the
-    /// lease.
+    /// Proposes the end of a session, but only within the leadership `round`. After that, another leader may have
+    /// renewed the lease.
     fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
         let (control, lease) = (self.control.clone(), self.lease);
         drop(tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Computes when a session is over for the leader. This is pure arithmetic on instants.
+//! Computes when the leader may end a session. This is pure arithmetic on instants.
 //!
 //! A session lasts for one lease plus [`MARGIN`] from the *arrival* of its newest answered beat. The runner counts the
 //! lease from when it *sent* that beat, so the lease always ends there first. A new leader gives every session a full
@@ -47,8 +47,8 @@ impl Leases {
         Self { lease, states, last_beats: BTreeMap::new(), last_look: now }
     }
 
-    /// Notes the time. If the leader was paused for a fifth of a lease, it may have missed beats. All sessions that are
-    /// not ending then get a full lease.
+    /// Checks whether the leader was paused for more than a fifth of a lease since the last call. It may then have
+    /// missed beats, so all sessions that are not ending get a full lease.
     pub fn look(&mut self, now: Instant) {
         let paused = now.saturating_duration_since(self.last_look) > self.lease / 5;
         self.last_look = now;
@@ -68,7 +68,8 @@ impl Leases {
         }
     }
 
-    /// How often the caller must call [`Self::look`], so that no gap counts as a pause.
+    /// The longest time that the caller may leave between two calls of [`Self::look`], so that no gap counts as a
+    /// pause.
     pub fn longest_gap(&self) -> Duration {
         self.lease / 10
     }
@@ -90,7 +91,7 @@ impl Leases {
         }
     }
 
-    /// Forgets a session whose end is in the state.
+    /// Forgets a session after the state has recorded its end.
     pub fn over(&mut self, key: &Key) {
         self.states.remove(key);
     }
@@ -111,7 +112,8 @@ impl Leases {
         }
     }
 
-    /// When the newest answered beat of a session arrived. Unlike a lease, this moves only if the runner is alive.
+    /// When the newest answered beat of a session arrived. The leader may extend a lease by itself, but this time
+    /// advances only if the runner is alive.
     pub fn last_beat(&self, key: &Key) -> Option<Instant> {
         self.last_beats.get(key).copied()
     }
@@ -167,7 +169,7 @@ mod tests {
         ("n1".parse().unwrap(), SessionId(1))
     }
 
-    /// Looks every 100 ms from `from` for `time`.
+    /// Lets `time` pass after `from`, with a check for pauses every 100 ms. Returns the new time.
     fn pass(leases: &mut Leases, from: Instant, time: Duration) -> Instant {
         let mut now = from;
         while now < from + time {

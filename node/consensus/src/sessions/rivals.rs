@@ -13,16 +13,17 @@ use crate::control::Control;
 /// Whether another process holds a session of the node that asks for one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rival {
-    /// No living process holds one.
+    /// No other live process holds a session.
     None,
-    /// A process held one a moment ago, but it may have died since.
+    /// Another process held a session a moment ago, but it may have died since.
     Perhaps,
-    /// A process has sent a beat after this one began to ask. The text tells the operator what to do.
+    /// Another process has sent a beat after the request first arrived. The text tells the operator what to do.
     Lives(String),
 }
 
-/// Checks the leases of the node's other sessions, except those that `request` proves to be over. `since` is the time
-/// at which this leader first received the nonce of the request.
+/// Looks for another live process under the name of the requesting node. This checks the leases of the node's other
+/// sessions, except those that `request` proves to be over. `since` is the time at which this leader first received the
+/// nonce of the request.
 pub async fn of(control: &Control, lease_task: &LeaseTaskHandle, request: &SessionRequest, since: Instant) -> Rival {
     let cluster = control.cluster();
     let Some(node) = cluster.nodes.get(&request.node) else { return Rival::None };

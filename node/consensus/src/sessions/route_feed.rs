@@ -11,19 +11,20 @@ use pando_protocol::service::RoutingTable;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The time that the leader allows for sending one worker or node of the table to one node. That is about 20 MB/s.
+/// The time that the leader allows for sending one item of the table, such as a worker or a node, to one node. That is
+/// about 20 MB/s.
 const PER_ITEM: Duration = Duration::from_micros(1);
-/// If all nodes together need less time than this, nobody waits.
+/// If sending the table to all nodes takes less time than this, every stream gets it at once.
 const AT_ONCE: Duration = Duration::from_millis(20);
 
-/// The routes for one stream.
+/// Paces the updates of the routing table for one runner's stream.
 pub struct RouteFeed {
     routes: watch::Receiver<Arc<RoutingTable>>,
     /// The log index of the routes that were last taken.
     taken: u64,
     /// When the newer routes may be taken.
     due: Option<Instant>,
-    /// When all other streams will have had a turn since the last one of this stream.
+    /// The earliest time of this stream's next update. By then, all other streams have had their turn.
     next_turn: Instant,
 }
 

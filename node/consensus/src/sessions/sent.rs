@@ -11,15 +11,16 @@ use pando_supervision::Cluster;
 use pando_supervision::cluster::{Member, Session};
 use pando_supervision::desired::{Assignment, assignment, desired, gather};
 
-/// What was sent on one stream, for one session and under one leadership.
+/// The desired state that was sent on one stream, for one session and under one leadership.
 pub struct SentAssignments {
-    /// The session and the leadership.
+    /// The id of the session and the epoch of the leadership.
     pub under: (SessionId, u64),
     /// Whether the runner understands [`LeaderWord::Changes`].
     takes_changes: bool,
     /// The revision of the session and the log index in the last message.
     last: Option<(u64, u64)>,
-    /// The members at the last look. The next state shares all unchanged parts with them, so the comparison is quick.
+    /// The members of the cluster at the last call of [`Self::next`]. The next state shares all unchanged parts with
+    /// them, so the comparison is quick.
     members: OrdMap<Path, Arc<Member>>,
     runs: BTreeMap<Path, Assignment>,
 }
@@ -30,7 +31,7 @@ impl SentAssignments {
         Self { under, takes_changes, last: None, members: OrdMap::new(), runs: BTreeMap::new() }
     }
 
-    /// The message that brings the runner to this state, if it needs one. The caller must send it.
+    /// The message that updates the runner's desired state to `cluster`, if it needs one. The caller must send it.
     pub fn next(&mut self, node: &NodeName, cluster: &Cluster, index: u64) -> Option<LeaderWord> {
         let id = self.under.0;
         let before = std::mem::replace(&mut self.members, cluster.members.clone());

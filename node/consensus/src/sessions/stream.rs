@@ -110,7 +110,8 @@ pub async fn write(mut writer: FrameWriter, mut said: mpsc::Receiver<LeaderWord>
                 Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
             },
         };
-        // Counting first spares the memory for thousands of large specs.
+        // Measure a desired state before encoding it. It may have thousands of large specs, and encoding those in vain
+        // would waste memory.
         let is_desired = matches!(message, LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_));
         let is_too_large = is_desired && codec::encoded_length(&message).is_ok_and(|length| length > FRAME_LIMIT);
         match if is_too_large { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { codec::frame(&message) } {
@@ -172,11 +173,12 @@ struct SessionStream {
     /// The leadership in which the list of members was last sent, and the log index of that list.
     sent_members: Option<(u64, u64)>,
     routes: RouteFeed,
-    /// The version of the rules that the runner knows, once it has said so.
+    /// The version of the rules that the runner knows, once it has reported its build.
     rules: Option<u32>,
     /// The limits that the runner can enforce.
     enforces: Option<Arc<Enforcement>>,
-    /// The session and the leadership for which that version is in the log, or on its way there.
+    /// The session, the leadership epoch and the cluster's version of the rules for which the runner's build was last
+    /// checked against the state.
     recorded: Option<(SessionId, u64, u32)>,
     /// A request for a session that waits for the proof that this node leads.
     asking: Option<PendingGrant>,
@@ -184,21 +186,21 @@ struct SessionStream {
     first_asked: Option<((u64, u64), Instant)>,
     /// The pending proposals, in the order of the runner's messages. Their outcomes are read in that order.
     under_way: VecDeque<(ProposedMessage, ProposalReply)>,
-    /// A batch of settlements that waits for room in the proposer. No further message is read meanwhile, which keeps
-    /// the order.
+    /// A batch of settlements that waits for its byte budget. No further message is read meanwhile, which keeps the
+    /// observations in order.
     held: Option<WaitingForRoom>,
-    /// The observations that need not be proposed again, unless one of them fails.
+    /// The observations that were already proposed. Their repetitions are ignored, unless one of the proposals fails.
     submitted: Option<SubmittedObservations>,
-    /// Numbers the series of observations, so that a failure resets only its own series and not a later one.
+    /// The number of the current sequence of observations. A failure resets only its own sequence, and not a later one.
     series: u64,
 }
 
-/// A series of observations with consecutive numbers that were all proposed. A runner repeats unconfirmed observations.
-/// Proposing each copy would add load to a leader that is already slow.
+/// A sequence of observations with consecutive numbers that were all proposed. A runner repeats unconfirmed
+/// observations, and proposing each copy would add load to a leader that is already slow.
 #[derive(Debug, Clone, Copy)]
 struct SubmittedObservations {
     session: SessionId,
-    /// The leadership in which they were proposed.
+    /// The leadership epoch in which the observations were proposed.
     round: u64,
     first: u64,
     last: u64,
@@ -207,7 +209,7 @@ struct SubmittedObservations {
 /// The runner's newest request for a session. It replaces all earlier ones.
 struct PendingGrant {
     request: SessionRequest,
-    /// The leadership in which it arrived. It may be granted only in that one.
+    /// The leadership epoch in which the request arrived. The session may be granted only in that epoch.
     round: u64,
     proof: oneshot::Receiver<bool>,
 }
@@ -225,9 +227,9 @@ enum ProposedMessage {
     Observation {
         session: SessionId,
         number: u64,
-        /// The series to which it belongs.
+        /// The number of the sequence to which the observation belongs.
         series: u64,
-        /// The harmless observation that takes its number if the rules refuse it.
+        /// A harmless substitute that is proposed under the same number if the rules refuse the observation.
         instead: Option<Box<Observation>>,
     },
 }
@@ -247,8 +249,8 @@ impl SessionStream {
                 }
                 is_proven = next_proof(&mut self.asking) => [self.grant(is_proven).await, None],
                 changed = leadership.changed() => if changed.is_ok() { [self.tell(), None] } else { return },
-                // Messages come before changes of the state, which may never pause. So each message also sends the
-                // desired state.
+                // Handle messages before changes of the state, because a busy state may change all the time. To keep
+                // messages from delaying the desired state, each message also sends it.
                 message = messages.recv(), if self.under_way.len() < UNDER_WAY && self.held.is_none() => match message {
                     Some(message) => [self.message(message).await, self.tell()],
                     None => return,
@@ -326,16 +328,19 @@ impl SessionStream {
         }
     }
 
-    /// Takes a request for a session. A leader that has lost its majority may not know it, and its proposals are
-    /// committed when the majority returns. It would grant a series of sessions that the runner gave up long ago, and
-    /// assign children to each. So a request waits for a proof of leadership, a newer request replaces it, and only one
-    /// grant is under way at a time.
+    /// Handles a request for a session. The request waits for a proof of leadership, a newer request replaces it, and
+    /// only one grant is under way at a time.
+    ///
+    /// A leader that has lost its majority may not know that, and its proposals are committed when the majority
+    /// returns. Without these limits it would grant many sessions that the runner gave up long ago, and assign children
+    /// to each.
     async fn asked(&mut self, request: SessionRequest) {
         if self.under_way.iter().any(|(asked, _)| matches!(asked, ProposedMessage::Session { .. })) {
             return; // The runner asks again with each beat.
         }
         let round = self.control.leadership.borrow().round;
-        // Between two nonces, the runner itself may have sent beats for a late grant. They must not count as a rival's.
+        // Restart the search for a duplicate process with each new nonce. Before that, the runner itself may have sent
+        // beats for a late grant.
         if self.first_asked.is_none_or(|(asked, _)| asked != (round, request.nonce)) {
             self.first_asked = Some(((round, request.nonce), Instant::now()));
         }
@@ -369,7 +374,7 @@ impl SessionStream {
         None
     }
 
-    /// Whether an observation must be proposed. It need not be if it was proposed before and its series has not failed.
+    /// Whether an observation must be proposed. A repetition need not be, unless a proposal of its sequence has failed.
     fn is_new(&mut self, session: SessionId, round: u64, number: u64) -> bool {
         let known = self.submitted.as_mut().filter(|known| (known.session, known.round) == (session, round));
         match known {
@@ -383,8 +388,8 @@ impl SessionStream {
         true
     }
 
-    /// Notes that a proposal of this series has failed, so all later ones fail too. They are proposed again when the
-    /// runner repeats them.
+    /// Records that a proposal of this sequence has failed, so all later ones fail too. They are proposed again when
+    /// the runner repeats them.
     fn failed(&mut self, series: u64) {
         if series == self.series {
             self.submitted = None;
@@ -453,7 +458,8 @@ impl SessionStream {
                 self.failed(series);
                 [None, None]
             }
-            // An observation that the rules refuse would block all later ones, so a harmless one takes its number.
+            // An observation that the rules refuse would block all later ones, so a harmless substitute is proposed
+            // under its number.
             (ProposedMessage::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
                 let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
@@ -514,8 +520,8 @@ impl SessionStream {
         members_of(&stored).map(LeaderWord::Members)
     }
 
-    /// Lets a runner that knows only this follower find the leader. The list is committed, and any newer one replaces
-    /// it.
+    /// The list of members with which a follower answers a request for a session. A runner that knows only this
+    /// follower can then find the leader. The list is committed, and any newer one replaces it.
     fn name_other_voters(&self) -> Option<LeaderWord> {
         let has_leader = self.control.leadership.borrow().leader.is_some();
         let all = members_of(&self.control.published.borrow().membership)?;
@@ -559,7 +565,7 @@ async fn next_outcome(
     }
 }
 
-/// Waits for room for the held settlements. It never returns if there are none.
+/// Waits until the held settlements get their byte budget. It never returns if there are none.
 async fn next_room(held: &mut Option<WaitingForRoom>) -> Option<OwnedSemaphorePermit> {
     match held {
         Some(held) => (&mut held.room).await,

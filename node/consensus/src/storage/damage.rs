@@ -1,4 +1,4 @@
-//! Finds where a log folder is damaged, so that the refusal names the place.
+//! Locates the damage in a log folder, so that the error can name the file and the byte.
 #![expect(clippy::disallowed_methods, reason = "while the log is opened")]
 
 use std::fs::{self, File};
@@ -11,14 +11,14 @@ use raft_log::codeq::Decode;
 use super::error::StorageError;
 use super::wal::Records;
 
-/// The end of a log that a start has cut off.
+/// An incomplete end of a log file, which was cut off when the log was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
-    /// The file.
+    /// The path of the log file.
     pub path: PathBuf,
-    /// Where it ends now; 0: it is gone as a whole.
+    /// The new length of the file. It is 0 if the whole file was removed.
     pub offset: u64,
-    /// How many bytes there were after that.
+    /// The number of bytes that were cut off.
     pub bytes: u64,
 }
 
@@ -31,7 +31,8 @@ pub(super) fn sizes(folder: &Path) -> Result<Vec<(PathBuf, u64)>, StorageError> 
     log_files(folder)?.into_iter().map(size).collect()
 }
 
-/// What was cut off these files since they had these sizes. raft-log removes a last file that ends inside its first record.
+/// Compares the files with their sizes from before the log was opened, and returns the ends that were cut off. raft-log
+/// removes the last file completely if it ends inside its first record.
 pub(super) fn cut_off(before: Vec<(PathBuf, u64)>) -> Result<Vec<Cut>, StorageError> {
     let mut cuts = vec![];
     for (path, before) in before {
@@ -47,7 +48,7 @@ pub(super) fn cut_off(before: Vec<(PathBuf, u64)>) -> Result<Vec<Cut>, StorageEr
     Ok(cuts)
 }
 
-/// Why the log in `folder` could not be opened, with the place where it is damaged.
+/// Explains why the log in `folder` could not be opened, and names the damaged place if there is one.
 pub(super) fn why_refused(folder: &Path, error: io::Error) -> StorageError {
     if error.kind() == io::ErrorKind::WouldBlock {
         return StorageError::InUse(folder.to_owned());
@@ -62,15 +63,16 @@ pub(super) fn why_refused(folder: &Path, error: io::Error) -> StorageError {
     }
 }
 
-// Where raft-log puts words of its own around what the system said, only the kind is left.
+// Whether an error comes from the operating system. If raft-log wraps such an error in its own text, only the kind
+// remains.
 pub(super) fn is_from_the_system(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     error.raw_os_error().is_some()
         || matches!(error.kind(), NotFound | PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
-/// The first damage in the log files of `folder`, in the order of the files; `None` where every record is whole, save
-/// for a torn end of the last file.
+/// The first damage in the log files of `folder`, or `None` if every record is intact. An incomplete record at the end
+/// of the last file does not count as damage.
 fn first_damage(folder: &Path) -> Result<Option<StorageError>, StorageError> {
     let files = log_files(folder)?;
     for (position, path) in files.iter().enumerate() {
@@ -82,7 +84,7 @@ fn first_damage(folder: &Path) -> Result<Option<StorageError>, StorageError> {
     Ok(None)
 }
 
-/// The log files of `folder`, the oldest first: their names are padded numbers.
+/// The log files of `folder`, oldest first. Their names are padded numbers, so they sort by age.
 pub(super) fn log_files(folder: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let mut files = vec![];
     for entry in fs::read_dir(folder).map_err(StorageError::io("list", folder))? {

@@ -1,27 +1,28 @@
-//! What can go wrong on disk.
+//! The errors of the Raft log and of snapshots.
 
 use std::io;
 use std::path::PathBuf;
 
 use pando_node_host::disk::remedy;
 
-/// What to do about a data folder that cannot be used. Which copy of it is the newest nobody can tell, and an older one would
-/// have forgotten what it promised.
+/// The advice for a data folder that cannot be used. It warns against restoring a copy, because nobody can tell whether
+/// the copy is current. An older copy lacks votes and entries that the voter has acknowledged.
 pub(super) const START_EMPTY: &str = "move the data folder away but keep the certificate, and start the node again under the same name and address. \
      The node starts empty, and the leader adds it again if a majority of the voters is up; never restore an older \
      copy of a voter while the other voters keep running (if this is the only voter, restore its newest copy)";
 
-/// Why the log or a snapshot cannot be used. Whoever meets it stops the node: nothing here is tried again.
+/// The reason why the log or a snapshot cannot be used. The storage never retries. Except for a failed transfer of a
+/// snapshot, the caller stops the node.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The operating system refused.
+    /// A file operation has failed.
     #[error("cannot {doing} {}: {}, then start the node again", .path.display(), remedy(.source))]
     Io {
-        /// What was tried, as a verb.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
-        /// On which file or folder.
+        /// The file or folder of the operation.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The bytes on disk are not those that were written.
@@ -30,24 +31,24 @@ pub enum StorageError {
         .path.display()
     )]
     Damaged {
-        /// The file.
+        /// The damaged file.
         path: PathBuf,
-        /// Where the damaged piece begins, in bytes from the beginning of the file.
+        /// The offset of the damaged piece in the file, in bytes.
         offset: u64,
-        /// Which piece that is: `record 7`, `section 2`, `header`.
+        /// The name of the damaged piece, such as `record 7`, `section 2` or `header`.
         place: String,
-        /// What does not fit.
+        /// A description of the damage.
         what: String,
     },
-    /// Every record is whole, but they contradict each other or the log.
+    /// Every record is intact, but the records or files contradict each other.
     #[error(
         "{} cannot be used: {what}; nothing was changed; {START_EMPTY}",
         .path.display()
     )]
     Contradiction {
-        /// The file or folder.
+        /// The file or folder that cannot be used.
         path: PathBuf,
-        /// What does not fit.
+        /// A description of the contradiction.
         what: String,
     },
     /// The leader lacks entries that this voter knows to be committed.
@@ -67,49 +68,49 @@ pub enum StorageError {
         /// The index of the last entry that is known to be committed.
         last: u64,
     },
-    /// A snapshot came over the network and is not whole.
+    /// A snapshot that was received from the leader is incomplete or damaged.
     #[error("the received snapshot is refused at byte {offset} ({place}): {what}; the leader sends it again")]
     BadTransfer {
-        /// Where, in bytes from the beginning of the snapshot.
+        /// The offset of the damaged piece in the snapshot, in bytes.
         offset: u64,
-        /// Which piece that is.
+        /// The name of the damaged piece, such as `section 2`.
         place: String,
-        /// What does not fit.
+        /// A description of the damage.
         what: String,
     },
-    /// The state is larger than the format holds.
+    /// The state is too large for the snapshot format.
     #[error("the state cannot be written as a snapshot: {0}")]
     TooLarge(String),
-    /// It was written in a format that this build does not know.
+    /// A file was written in a format that this build does not know.
     #[error(
         "{} uses {what}, which this build of pando-node does not know; nothing was changed. Start the newer version \
          of pando-node that ran here. If no newer version ever ran here, the file is damaged",
         .path.display()
     )]
     NewerFormat {
-        /// The file or folder.
+        /// The file or folder in the newer format.
         path: PathBuf,
-        /// Which format, and which one is known.
+        /// A description of the format that was found, and of the newest known one.
         what: String,
     },
-    /// The state is under rules that this build does not know.
+    /// The state follows a version of the rules that this build does not know.
     #[error(
         "the state uses rules of version {found}, but this build only knows versions up to {known}; nothing was \
          changed. Start the newer version of pando-node that ran here"
     )]
     NewerRules {
-        /// The version that the state is under.
+        /// The version of the rules that the state follows.
         found: u32,
         /// The newest version that this build knows.
         known: u32,
     },
-    /// The folder is in use.
+    /// Another process has this folder open.
     #[error("{} is in use by another node process: stop that one first, or give this one a folder of its own", .0.display())]
     InUse(PathBuf),
 }
 
 impl StorageError {
-    /// An [`StorageError::Io`] for `map_err`.
+    /// Returns a function for `map_err` that wraps an error in [`StorageError::Io`].
     pub fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { doing, path, source }

@@ -1,12 +1,14 @@
-//! How openraft's values are written: our own types in between, so that an upgrade of openraft changes no byte on disk.
+//! The stored form of openraft's values. They are converted to Pando's own types first, so that an upgrade of openraft
+//! changes no byte on disk.
 //!
 //! ```text
 //!   log id, vote   = mark | fields (little endian) | CRC32C           fixed size, checked before use
 //!   payload        = version | kind | body                            the codec's version byte, then the variant
 //! ```
 //!
-//! The mark of a log id and of a vote differ from each other and from every tag that the log writes before them. So a
-//! record whose type was damaged is noticed at its first byte, before any length in it is believed.
+//! Log ids and votes begin with different marker bytes, which also differ from every tag that the log writes before
+//! them. If the type of a record is damaged, the reader thus notices that at the next byte, before it trusts any length
+//! in the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +21,9 @@ use serde::{Deserialize, Serialize};
 use crate::types::sealed::Sealed;
 use crate::types::{CommittedLeaderId, LeaderId, LogId, Membership, Payload, RaftId, Vote, Voter};
 
-/// A membership, and where in the log it stands.
+/// A membership, and the id of the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
-/// What openraft says of a snapshot beside its content.
+/// The metadata of a snapshot: its last entry and its membership.
 pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// A log id as it is stored.
@@ -29,14 +31,15 @@ pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 pub struct StoredLogId {
     /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// That leader.
+    /// The Raft id of the leader that proposed the entry.
     pub node: RaftId,
     /// The index of the entry.
     pub index: u64,
 }
 
 impl StoredLogId {
-    /// Refuses the largest index in a file. No log reaches it, and every reader computes the index that follows.
+    /// Refuses the index `u64::MAX` in a file. No log reaches it, and the reader would overflow when it computes the
+    /// next index.
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.index < u64::MAX { Ok(self) } else { Err(format!("no entry can have the index {}", self.index)) }
     }
@@ -45,50 +48,46 @@ impl StoredLogId {
 /// A vote as it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StoredVote {
-    /// The term.
+    /// The term of the vote.
     pub term: u64,
-    /// Who is voted for.
+    /// The Raft id of the candidate.
     pub node: RaftId,
-    /// Whether a majority granted it.
+    /// Whether a majority has granted the vote.
     pub committed: bool,
 }
 
 /// A membership as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StoredMembers {
-    /// One set of voters, or two while they change.
+    /// The set of voters. There are two sets while a membership change is under way.
     pub configs: Vec<BTreeSet<RaftId>>,
-    /// Everyone who is told of entries: voters and learners.
+    /// All members that receive the log, which are the voters and the learners.
     pub nodes: BTreeMap<RaftId, Voter>,
 }
 
-/// What an entry carries, as it is stored. Variants are only ever appended.
+/// The stored form of an entry's payload. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum StoredPayload {
     Blank,
-    /// Never made here: [`Sealed`] has its bytes.
+    /// This module never encodes this variant, because [`Sealed`] already holds the encoded bytes.
     Batch(Batch),
     Members(StoredMembers),
 }
 
-/// Writes what an entry carries.
-///
-/// # Errors
-/// [`CodecError::TooLarge`] where it needs more than [`ENTRY_LIMIT`] bytes.
+/// Encodes the payload of an entry. This fails if it needs more than [`ENTRY_LIMIT`] bytes.
 pub fn encode_payload(payload: &Payload) -> Result<Bytes, CodecError> {
     let stored = match payload {
         EntryPayload::Normal(sealed) => return Ok(sealed.bytes().clone()),
         EntryPayload::Blank => StoredPayload::Blank,
         EntryPayload::Membership(membership) => StoredPayload::Members(membership.into()),
     };
-    // Cut to its length: the log keeps it for long, and counts no more than that.
+    // Drop the spare capacity. The log keeps these bytes for long, and counts only their length against its memory
+    // limit.
     Ok(codec::encode::<ENTRY_LIMIT>(&stored)?.into_boxed_slice().into())
 }
 
-/// Reads what [`encode_payload`] wrote. A batch is not looked into: whoever opens it hears whether it can be read.
-///
-/// # Errors
-/// Every kind of [`CodecError`].
+/// Decodes the bytes of [`encode_payload`]. A batch stays encoded, so an unreadable batch causes an error only in
+/// [`Sealed::open`].
 pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
     if let Some(sealed) = Sealed::stored(bytes) {
         return Ok(EntryPayload::Normal(sealed));
@@ -100,7 +99,7 @@ pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
     })
 }
 
-/// Which format, and which one is known, where the bytes are a newer build's.
+/// If `error` shows that a newer build wrote the bytes, returns a description of the unknown format.
 pub fn newer_codec(error: &CodecError) -> Option<String> {
     match error {
         CodecError::UnknownField(number) => Some(format!("feature {number}")),

@@ -1,6 +1,6 @@
-//! The data folder: whom it belongs to.
+//! Records which node and cluster a data folder belongs to, and locks the folder.
 //!
-//! `node.id` in it is a text that people can read, with a checksum, written once and durably when the folder is made:
+//! The file `node.id` is readable text with a checksum. The node writes and syncs it once, when it creates the folder:
 //!
 //! ```text
 //!   pando node 1
@@ -10,11 +10,11 @@
 //!   checksum 6b2f…
 //! ```
 //!
-//! The number in the first line is the format of the whole folder: it is raised where a build before could misread any file
-//! of it that does not tell its format itself. A later format keeps the form of the first line, and of the last.
+//! The number in the first line is the format version of the whole folder. It must be raised if an older build could
+//! misread a file that has no version of its own. Later formats must keep the form of the first and the last line.
 //!
-//! The Raft id is as old as the folder. A folder that was wiped gets a new one, because a voter that forgot what it promised
-//! must not come back under the same id. Certificates and other files may lie in the folder beside it.
+//! The Raft id is chosen when the folder is created. A wiped folder gets a new id, because a voter that has forgotten
+//! its votes and entries must not return under the old one. The folder may also hold certificates and other files.
 #![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -33,26 +33,26 @@ const IDENTITY: &str = "node.id";
 const UNFINISHED: &str = "node.id.tmp";
 const FIRST_LINE: &str = "pando node 1";
 const FIRST_WORDS: &str = "pando node ";
-/// The number in [`FIRST_LINE`].
+/// The format version of the data folder, as it appears in [`FIRST_LINE`].
 const FORMAT: u32 = 1;
-// What only a node that once ran leaves behind.
+// These names exist in a data folder only if a node has run there.
 const TRACES: [&str; 2] = ["log", "snapshot"];
 
-/// Why a folder cannot be this node's.
+/// The reason why this node cannot use a data folder.
 #[derive(Debug, thiserror::Error)]
 pub enum DataFolderError {
-    /// It belongs to another node or cluster.
+    /// The folder belongs to another node or cluster.
     #[error(
         "{} belongs to node {found_node} of cluster {found_cluster:?}, not to {node} of {cluster:?}: start {node} with a \
          folder of its own, or correct the name of the node or cluster",
         .folder.display()
     )]
     Foreign {
-        /// The folder.
+        /// The path of the data folder.
         folder: PathBuf,
-        /// The cluster in it.
+        /// The name of the cluster in `node.id`.
         found_cluster: String,
-        /// The node in it.
+        /// The name of the node in `node.id`.
         found_node: String,
         /// The configured cluster.
         cluster: String,
@@ -66,20 +66,20 @@ pub enum DataFolderError {
         .folder.display()
     )]
     Newer {
-        /// The folder.
+        /// The path of the data folder.
         folder: PathBuf,
-        /// Its format.
+        /// The format version in `node.id`.
         found: u32,
     },
-    /// `node.id` is not as it was written.
+    /// The file `node.id` is damaged.
     #[error(
         "{} is damaged: {what}; {START_EMPTY}",
         .path.display()
     )]
     Damaged {
-        /// The file.
+        /// The path of `node.id`.
         path: PathBuf,
-        /// What does not fit.
+        /// A description of the damage.
         what: String,
     },
     /// There is a log or a snapshot, but no `node.id`.
@@ -89,30 +89,30 @@ pub enum DataFolderError {
         .folder.display()
     )]
     Lost {
-        /// The folder.
+        /// The path of the data folder.
         folder: PathBuf,
-        /// What is there.
+        /// The name of the log or snapshot that was found.
         trace: &'static str,
     },
     /// Another process holds the folder.
     #[error("{} is in use by another node process: stop that one first, or give this one a folder of its own", .0.display())]
     InUse(PathBuf),
-    /// A cluster name that cannot stand in a line of its own.
+    /// The cluster name is empty, too long, or has a control character that would break its line in `node.id`.
     #[error("{0:?} is not a valid name for a cluster: use 1 to 63 characters without control characters")]
     BadClusterName(String),
-    /// The operating system refused.
+    /// A file operation has failed.
     #[error("cannot {doing} {}: {}, then start the node again", .path.display(), remedy(.source))]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
-        /// On what.
+        /// The file or folder of the operation.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
 
-/// A data folder that is this node's, and locked by this process until this is dropped.
+/// The data folder of this node. It stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
@@ -121,11 +121,10 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Opens the folder of `node` in `cluster`; makes it, with the Raft id that `draw` gives, where it is missing. `draw`
-    /// must be random over all 64 bits: an id is never used twice.
+    /// Opens and locks the data folder of `node` in `cluster`. A new folder gets the Raft id that `draw` returns. That
+    /// id must be random over all 64 bits, so that no id is ever used twice.
     ///
-    /// # Errors
-    /// [`DataFolderError`]; nothing was changed then, save that the folder may have been made.
+    /// After an error, no existing file has changed, but the folder may have been created.
     pub fn open(
         path: &Path,
         cluster: &str,
@@ -151,12 +150,12 @@ impl DataFolder {
         Ok(Self { path: path.to_owned(), raft_id: found.raft_id, _lock: lock })
     }
 
-    /// The folder.
+    /// The path of the data folder.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the log lies: for [`super::log::LogStore::open`].
+    /// The folder of the Raft log, for [`super::log::LogStore::open`].
     pub fn log(&self) -> PathBuf {
         self.path.join(TRACES[0])
     }
@@ -170,18 +169,15 @@ impl DataFolder {
 /// The data folder of a node that does not run. No node can start on it until this is dropped.
 #[derive(Debug)]
 pub struct StoppedFolder {
-    /// The name of its cluster.
+    /// The name of the cluster that the folder belongs to.
     pub cluster: String,
-    /// The name of its node.
+    /// The name of the node that the folder belongs to.
     pub node: String,
     _lock: File,
 }
 
 impl StoppedFolder {
-    /// Locks the folder and reads whom it belongs to. This changes nothing in it.
-    ///
-    /// # Errors
-    /// [`DataFolderError`].
+    /// Locks the folder, and reads the names of its node and cluster. This changes no file.
     pub fn open(path: &Path) -> Result<Self, DataFolderError> {
         let file = path.join(IDENTITY);
         let lock = lock(path, &file)?;
@@ -204,7 +200,7 @@ impl FolderIdentity {
         format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
-    /// The error says what does not fit.
+    /// Parses the text of `node.id`. The error describes the damage.
     fn parse(text: &str) -> Result<Self, String> {
         let lines: Vec<&str> = text.lines().collect();
         let [FIRST_LINE, cluster, node, raft_id, _] = lines[..] else {
@@ -216,7 +212,7 @@ impl FolderIdentity {
         };
         let raft_id = after(raft_id, "raft-id")?.parse().map_err(|e| format!("its Raft id is not a number: {e}"))?;
         let identity = Self { cluster: after(cluster, "cluster")?, node: after(node, "node")?, raft_id };
-        // Compared as a whole, so that no byte is left out of the checksum.
+        // Compare the whole text, so that the checksum covers every byte.
         if identity.text() == text { Ok(identity) } else { Err("it does not match its checksum".into()) }
     }
 }
@@ -260,7 +256,7 @@ fn read_identity(path: &Path) -> Result<FolderIdentity, DataFolderError> {
     FolderIdentity::parse(&text).map_err(damaged)
 }
 
-/// The format that the first line names; `None` where the last line is not the checksum of those before.
+/// The format version in the first line, or `None` if the checksum in the last line does not match.
 fn format(text: &str) -> Option<u32> {
     let (body, checksum) = text.trim_end_matches('\n').rsplit_once('\n')?;
     let is_whole =

@@ -1,30 +1,30 @@
-//! The Raft log on disk: [`LogStore`], openraft's `RaftLogStorage` on raft-log.
+//! The Raft log on disk. [`LogStore`] implements openraft's `RaftLogStorage` with the library raft-log.
 //!
 //! ```text
 //!   Raft ── append ──► tail in memory ──► queue ──► pando-storage: raft-log ──► its flush thread: write, sync ──► answer
 //!   replication, apply ◄── the tail, or the same queue for older entries
 //! ```
 //!
-//! Raft runs on the thread that answers beats, so no call of it blocks on the disk. A change takes effect in memory at once,
-//! and the storage thread writes all changes in their order. Raft waits only for the sync of a vote, and for room if
-//! [`LogOptions::flush_queue_bytes`] are not synced yet.
+//! Raft runs on the thread that answers beats, so none of its calls may block on the disk. A change takes effect in
+//! memory at once, and the storage thread writes all changes in order. Raft waits for the disk only to sync a vote, or
+//! if [`LogOptions::flush_queue_bytes`] bytes are still unsynced.
 //!
-//! **The rule on damage.** An entry is acknowledged only after an fsync that covers it. When the log is opened:
+//! **Damage.** An entry is acknowledged only after an fsync that covers it. Opening the log distinguishes three cases:
 //!
-//! 1. Where the last file ends inside a record, or in zeros only, that end is cut: this is what a crash in the middle of a
-//!    write leaves, or a disk that is full, before any fsync covered it. What is left is synced before the log counts as open: a
-//!    process that was killed may have written whole records without.
-//! 2. Anything else that is not as it was written refuses to open and names file and byte: a flipped bit anywhere, in a
-//!    length, a type or a checksum too; a hole; a missing file before the last; entries that do not follow each other.
-//!    Nothing is changed.
-//!    A torn write whose blocks came to the disk out of order (garbage, then the end) is refused as well: it cannot be told
-//!    from damage, and losing what was acknowledged is worse than a node that must rejoin.
-//! 3. What no log can tell: a disk that lost a synced end of the log as a whole (the end of the last file, or that file)
-//!    looks like case 1. No entry before an intact later record is ever lost; those after it are, on this node. A voter whose
-//!    disk lies must be wiped, so that it comes back under a new id. Where it is not, the leader sends it again what it lost:
-//!    see `allow_log_reversion` in [`crate::raft::config`].
+//! 1. The last file ends inside a record, or in nothing but zeros. A crash during a write or a full disk leaves such an
+//!    end, and no fsync has covered it, so it is cut off. The rest is synced before the log counts as open, because a
+//!    killed process may have left whole records unsynced.
+//! 2. Any other damage is an error that names the file and the byte, and changes nothing. Examples are a flipped bit, a
+//!    hole, a missing file before the last one, and entries that are not consecutive. A torn write whose blocks reached
+//!    the disk out of order is refused too, because it looks like damage. Losing an acknowledged entry would be worse
+//!    than a node that must rejoin.
+//! 3. The disk has lost synced data at the end of the last file, or that whole file. This looks like case 1, so this
+//!    node loses the entries after the last intact record, but never earlier ones. A voter whose disk ignores fsync
+//!    must be wiped, so that it returns under a new id. If it is not wiped, the leader sends the lost entries again.
+//!    See `allow_log_reversion` in [`crate::raft::config`].
 //!
-//! A write that fails is never tried again: the log takes no more, and says why each time, until the process has ended.
+//! A failed write is never retried. The log then refuses all further writes with the first error, until the process
+//! ends.
 
 mod files;
 mod tail;
@@ -57,23 +57,24 @@ use super::wal::RecordedPayload;
 use crate::instruments::{Durations, Instruments};
 use crate::types::{Entry, LogId, Types, Vote};
 
-/// Most bytes of entries that one read for replication returns, unless the first entry alone is larger.
+/// The most bytes of entries that one read for replication returns. The entry that reaches the limit is still included.
 pub const READ_LIMIT: usize = 1 << 20;
-/// Bytes of synced entries that stay in the tail, so that replication and apply need no other thread.
+/// The bytes of synced entries that stay in memory, so that replication and the state machine can read them without the
+/// storage thread.
 const RECENT_BYTES: usize = 4 << 20;
 
-/// How the log is kept.
+/// The sizes and times with which the log is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Bytes of entries kept in memory, beside those of the newest file. Default 16 MiB.
+    /// The bytes of entries that are cached in memory, in addition to those of the newest file. The default is 16 MiB.
     pub cache_bytes: usize,
-    /// Bytes after which a new file is begun; purging frees whole files. Default 16 MiB.
+    /// The size in bytes at which the log begins a new file. A purge frees only whole files. The default is 16 MiB.
     pub file_bytes: usize,
-    /// How long the flush thread waits for more to write before it syncs. Default 0: the one proposer has one entry under way at a
-    /// time, so nothing more comes, and a lone writer would wait for nothing, on leader and follower.
+    /// The time that the flush thread waits for further writes before it syncs. The default is 0. The proposer has only
+    /// one entry under way at a time, so neither the leader nor a follower would get another write meanwhile.
     pub flush_window: Duration,
-    /// Bytes that may wait for their sync. Beyond that, appends wait, and Raft with them.
-    /// Default 64 MiB.
+    /// The most bytes that may wait for their sync. Beyond that, an append blocks Raft until a sync ends. The default
+    /// is 64 MiB.
     pub flush_queue_bytes: usize,
 }
 
@@ -84,15 +85,15 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    /// Options for a log that is to have about so many bytes: a quarter of it a file, so that purging gives back in steps. Never
-    /// above the defaults.
+    /// The options for a log of about `bytes` bytes. Each file takes a quarter of that, so that purges free the space
+    /// in steps. No value exceeds its default.
     pub fn for_size(bytes: u64) -> Self {
         let most = Self::default();
         let within = |bytes: u64, most: usize| usize::try_from(bytes).unwrap_or(most).min(most);
         Self { cache_bytes: within(bytes, most.cache_bytes), file_bytes: within(bytes / 4, most.file_bytes), ..most }
     }
 
-    /// Keeps at most a sixteenth of a small memory limit for the log: its cache and its newest file.
+    /// Shrinks the cache and the newest file, so that together they take at most a sixteenth of a small memory `limit`.
     #[must_use]
     pub fn within_memory(self, limit: u64) -> Self {
         let most = usize::try_from(limit / 32).unwrap_or(usize::MAX).max(1 << 20);
@@ -100,7 +101,7 @@ impl LogOptions {
     }
 }
 
-/// The Raft log. A handle: clones are the same log. The folder stays locked until the last one is gone.
+/// A handle to the Raft log. Clones share the log, and its folder stays locked until the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
@@ -124,39 +125,38 @@ struct Shared {
 #[derive(Debug)]
 struct StateInMemory {
     positions: LogPositions,
-    /// The commit index, if it has moved since the last change. The next change takes it along.
+    /// The commit index, if it has advanced since the last write. It is written together with the next change.
     unwritten_commit: Option<StoredLogId>,
     tail: Tail,
     /// The first and last index of committed entries that a leader was found to lack.
     lost: Option<(u64, u64)>,
 }
 
-/// How large the log is, file by file.
+/// The range of entries in the log, and the size of each of its files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogExtent {
-    /// The index up to which entries are gone, inclusive.
+    /// The index of the last purged entry.
     pub purged: Option<u64>,
-    /// The index of the last entry; equals `purged` where there is none.
+    /// The index of the last entry. It equals `purged` if the log has no entries.
     pub last: Option<u64>,
-    /// The files, the oldest first; never empty for an open log.
+    /// The files of the log, oldest first. An open log has at least one.
     pub files: Vec<FileExtent>,
 }
 
 /// One file of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileExtent {
-    /// The index of the last entry in the log where this file ends.
+    /// The index of the log's last entry as of the end of this file.
     pub last: Option<u64>,
-    /// Its size in bytes.
+    /// The size of the file in bytes.
     pub bytes: u64,
 }
 
 impl LogStore {
-    /// Opens the log in `folder`, which is made if it is missing, and cuts a torn end. Blocks on the disk.
+    /// Opens or creates the log in `folder`, and cuts off an incomplete last record. This blocks on the disk.
     ///
-    /// # Errors
-    /// [`StorageError::Damaged`] and [`StorageError::Contradiction`] as in the rule above; [`StorageError::InUse`] if another
-    /// process, or another handle of this one, has it open; [`StorageError::NewerFormat`].
+    /// This fails if the log is damaged as the module documentation describes, if it has a newer format, or if it is
+    /// already open in this or another process.
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let (files, cuts) = LogFiles::open(folder, options)?;
         let state =
@@ -173,34 +173,33 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared), took: Instruments::default().sync, disk: Disk::new(folder) })
     }
 
-    /// The same log, which notes how long each append takes to be on disk.
+    /// Makes the log record how long each append takes to reach the disk.
     #[must_use]
     pub fn noting(self, took: Durations) -> Self {
         Self { took, ..self }
     }
 
-    /// The same log, whose syncs count for the measurements of the node's disk.
+    /// Makes the syncs of the log count toward the measured delay of `disk`.
     #[must_use]
     pub fn on(self, disk: Disk) -> Self {
         Self { disk, ..self }
     }
 
-    /// What was cut off its end when it was opened, file by file. It is empty if the log ended with a whole record.
+    /// The incomplete ends that were cut off when the log was opened. The list is empty if the log ended with a whole
+    /// record.
     pub fn cuts(&self) -> &[Cut] {
         &self.shared.cuts
     }
 
-    /// Whether nothing was ever written: no vote and no entry.
+    /// Whether the log has never stored a vote or an entry.
     pub fn is_pristine(&self) -> bool {
         let LogPositions { vote, last, .. } = self.state().positions;
         vote.is_none() && last.is_none()
     }
 
-    /// Refuses a log whose first entries are gone while no snapshot covers them. Also refuses an empty log beside a snapshot,
-    /// because a vote was lost with it, and a vote must not be given twice.
-    ///
-    /// # Errors
-    /// [`StorageError::Contradiction`] if entries after `snapshot` are missing, or everything is.
+    /// Checks that the log fits the snapshot that ends at the index `snapshot`. The snapshot must cover all purged
+    /// entries. An empty log beside a snapshot is refused too, because the saved vote was lost with the log, and the
+    /// voter might vote twice in a term.
     pub fn ensure_follows(&self, snapshot: Option<u64>) -> Result<(), StorageError> {
         let purged = self.state().positions.purged.map(|id| id.index);
         let what = if snapshot.is_some() && self.is_pristine() {
@@ -217,22 +216,18 @@ impl LogStore {
 
     /// Refuses a log that raises the rules beyond `known` after the entry `after`. This build would apply the later entries by
     /// other rules than the voters that wrote them, and Raft would notice only after it has voted. Blocks on the disk.
-    ///
-    /// # Errors
-    /// [`StorageError::NewerRules`]; [`StorageError::Contradiction`] if an earlier entry cannot be understood.
     pub fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
         self.shared.thread.files().ensure_known_rules(after, known)
     }
 
-    /// Refuses a leader that names an entry of a later term in the place of a committed one. Openraft assumes that this cannot
-    /// happen, and would continue on top of a different history.
+    /// Refuses a leader that has an entry of a later term at the index of a committed entry. Openraft assumes that this
+    /// cannot happen, and would continue on top of a different history.
     ///
-    /// # Errors
-    /// [`StorageError::LostByCluster`]. From then on [`Self::extent`] fails too, which ends the node.
+    /// After such a refusal, [`Self::extent`] fails too, which ends the node.
     pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
         let (leader, mut state) = (StoredVote::from(leader), self.state());
         let LogPositions { vote: Some(vote), committed: Some(committed), .. } = state.positions else { return Ok(()) };
-        // A former leader may have such entries, and Raft refuses it anyway.
+        // Ignore a deposed leader. It may have such entries without any fault, and Raft refuses it anyway.
         if (leader.term, leader.node) >= (vote.term, vote.node)
             && let Some(other) =
                 named.into_iter().find(|id| id.index <= committed.index && StoredLogId::from(id) > committed)
@@ -247,19 +242,15 @@ impl LogStore {
         Err(StorageError::LostByCluster { path: self.shared.folder.to_path_buf(), first, last })
     }
 
-    /// How large the log is, once the storage thread has taken all earlier changes.
+    /// The range and the size of the log, after the storage thread has processed all earlier changes.
     ///
-    /// # Errors
-    /// The storage thread has panicked, or [`Self::ensure_agrees`] has failed.
+    /// This fails if the storage thread has panicked, or if [`Self::ensure_agrees`] has failed before.
     pub async fn extent(&self) -> Result<LogExtent, StorageError> {
         self.ensure_nothing_lost(&self.state())?;
         self.shared.thread.ask(|files| Ok(files.extent())).await.map_err(|error| self.unreadable(error))
     }
 
     /// Waits until all changes and the commit index are on disk.
-    ///
-    /// # Errors
-    /// The disk has refused a write.
     pub async fn sync(&self) -> io::Result<()> {
         let (answer, synced) = oneshot::channel();
         self.write(&mut self.state(), LogChange::None, |result| _ = answer.send(result));
@@ -274,7 +265,8 @@ impl LogStore {
         StorageError::io("read the log in", self.shared.folder.as_ref())(error)
     }
 
-    /// Queues a change. The caller holds the lock, so the disk gets all changes in the order in which the memory did.
+    /// Queues a change for the storage thread. The caller holds the lock, so the changes reach the disk in the same
+    /// order as the memory.
     fn write(
         &self,
         state: &mut StateInMemory,
@@ -284,7 +276,8 @@ impl LogStore {
         self.shared.thread.write(state.unwritten_commit.take(), change, &self.disk, answer);
     }
 
-    /// The entries that the log has from `from` up to but not including `to`. The entry that reaches `limit` bytes is the last.
+    /// Reads the entries from `from` up to but not including `to`. The read stops after the entry that reaches `limit`
+    /// bytes.
     async fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let older = {
             let state = self.state();
@@ -317,7 +310,7 @@ fn next_index(after: Option<u64>) -> u64 {
     after.map_or(0, |index| index + 1)
 }
 
-/// What is said of an entry that this build cannot read.
+/// The error message for an entry that this build cannot decode.
 pub fn not_understood(index: u64, error: &CodecError) -> String {
     format!("log entry {index} cannot be understood: {error}; start the version of pando-node that ran here last")
 }
@@ -337,7 +330,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl RaftLogReader<Types> for LogStore {
-    // Reads as the entries are applied: the whole range may be all of the log.
+    // Read in pieces while the caller applies the entries, because the range may be the whole log.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -397,7 +390,8 @@ impl RaftLogStorage<Types> for LogStore {
         synced.await.map_err(io::Error::other)?
     }
 
-    // The commit index only spares a restarted node the wait for a leader, so it gets no sync of its own.
+    // The commit index gets no sync of its own. A restarted node only uses it to apply entries before it has found a
+    // leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let committed = committed.as_ref().map(StoredLogId::from);
         let mut state = self.state();
@@ -435,7 +429,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    // If the disk refuses this or a purge, the next append or vote reports that.
+    // A truncation or a purge does not wait for the disk. If its write fails, the next append or vote reports the
+    // error.
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.as_ref().map(StoredLogId::from);
         let first_gone = next_index(last.map(|id| id.index));

@@ -1,15 +1,16 @@
-//! What a node keeps on disk: who it is, the Raft log, and snapshots of the state.
+//! The files of a node's data folder: its identity, the Raft log, and snapshots of the state.
 //!
 //! ```text
 //!   data folder
-//!   ├── node.id        identity   who this folder belongs to
-//!   ├── log/           log        votes, entries, how far they are committed; every record checked
-//!   ├── snapshot       snapshot   the state at one position of the log, verified whole before it replaces another
-//!   └── *.tmp                     unfinished; removed at the next start
+//!   ├── node.id        identity   the node and cluster that own this folder
+//!   ├── log/           log        votes, entries and the commit index, each record with a checksum
+//!   ├── snapshot       snapshot   the state at one position of the log
+//!   └── *.tmp                     unfinished files, which the next start removes
 //! ```
 //!
-//! Nothing here decides what the state is. A torn end of the log is cut, any other damage stops the node with the place
-//! named (see [`log`] for the exact rule). [`retention`] bounds both in bytes.
+//! This module only stores data, and makes no decision about the state. It cuts off an incomplete record at the end of
+//! the log. Any other damage stops the node with an error that names the place (see [`log`] for the exact rule).
+//! [`retention`] limits the bytes of the log by taking snapshots.
 
 mod damage;
 mod error;

@@ -1,13 +1,14 @@
-//! Decides when to take a snapshot and how much of the log to forget: by bytes, so that disk and memory stay bounded.
+//! Decides when to take a snapshot and how much of the log to purge. It counts bytes, so that disk and memory use stay
+//! bounded.
 //!
 //! ```text
 //!   log files:   [────][────][────][────][──
 //!                     │         │         └ last entry
-//!                     │         └ snapshot: nothing after it is ever forgotten
-//!                     └ forgotten up to here: what followers still need and a margin are kept, below a bound
+//!                     │         └ snapshot: later entries are never purged
+//!                     └ purged up to here: a margin and the entries that followers need stay, up to a limit
 //! ```
 //!
-//! [`step`] decides from plain numbers; [`Retention::run`] looks, asks it, and tells openraft, which does it.
+//! [`step`] is the pure decision. [`Retention::run`] collects its input, and asks openraft to carry out the result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,30 +22,33 @@ use super::log::{FileExtent, LogExtent, LogStore};
 use super::snapshot::SnapshotStore;
 use crate::types::Types;
 
-/// The size of a log from which the defaults of all bounds follow: 64 MiB.
+/// The default size of the log, 64 MiB. All default [`Limits`] are derived from it.
 pub const DEFAULT_LOG_BYTES: u64 = 64 << 20;
 
-/// Voters that are due at the same time begin their snapshots one after the other, in turns of this length or longer, so that a majority has
-/// its disks for what is written meanwhile. By their wall clocks: where these differ two may write at once, which harms nothing.
+/// The shortest length of a voter's turn for starting a snapshot. Voters take turns so that a majority of the disks
+/// stays free for new entries. The turns follow the wall clock. If clocks differ, two voters may write at once, which
+/// is harmless.
 const TURN: Duration = Duration::from_secs(2);
-/// What is written in one turn of that length, even where other things are written too.
+/// The bytes of a snapshot that a disk writes within one [`TURN`], even if it has other writes too.
 const OF_ONE_TURN: u64 = 128 << 20;
 
-/// The bounds.
+/// The sizes at which a voter takes snapshots and purges its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// A snapshot is taken in this voter's next turn once the log has grown by as many bytes as the last snapshot has, but not below
-    /// this; and at once when it has grown by twice as much. Default 64 MiB.
+    /// The least growth of the log, in bytes, that makes a snapshot due. If the last snapshot is larger, the log must
+    /// grow by that size instead. A due snapshot waits for this voter's turn, unless the log has grown by twice as
+    /// much. The default is 64 MiB.
     pub snapshot_after_at_least: u64,
-    /// Nor above this: it bounds what a restart applies again. Default 512 MiB.
+    /// The most growth of the log, in bytes, before a snapshot is taken. It limits how much a restart must apply again.
+    /// The default is 512 MiB.
     pub snapshot_after_at_most: u64,
-    /// Entries kept before the snapshot even where no follower is known to need them, so that one that was away for a moment
-    /// is served from the log. Default 64 MiB.
+    /// The bytes of the log that are kept even if no follower is known to need them. A follower that was briefly away
+    /// can then catch up without a snapshot. The default is 64 MiB.
     pub keep: u64,
-    /// Entries kept for followers that lag behind; beyond it they get a snapshot. Default 256 MiB. What comes after the
-    /// snapshot is kept even beyond this.
+    /// The most bytes of the log that are kept for lagging followers. A follower that is further behind gets a
+    /// snapshot. Entries after the snapshot are always kept. The default is 256 MiB.
     pub keep_for_followers: u64,
-    /// How often it is looked. Default 1 s.
+    /// The time between two checks of the log. The default is 1 s.
     pub interval: Duration,
 }
 
@@ -55,7 +59,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The bounds of a log of this many bytes, in the proportions of the defaults.
+    /// The limits for a log of this many bytes, in the same proportions as the defaults.
     pub const fn for_size(bytes: u64) -> Self {
         Self {
             snapshot_after_at_least: bytes,
@@ -67,42 +71,43 @@ impl Limits {
     }
 }
 
-/// What is known when it is decided.
+/// The input of [`step`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DiskReading {
-    /// The log, file by file.
+    /// The range of the log and the sizes of its files.
     pub log: LogExtent,
     /// The index of the newest snapshot.
     pub snapshot: Option<u64>,
-    /// Its size in bytes.
+    /// The size of the newest snapshot in bytes.
     pub snapshot_bytes: u64,
     /// The index of the last applied entry.
     pub applied: Option<u64>,
-    /// On the leader, up to where each other voter or learner is known to have the log (`None`: nothing is known); empty
-    /// elsewhere.
+    /// The last index that each other voter or learner is known to have, or `None` if that is unknown. The list is
+    /// empty unless this node leads.
     pub followers: Vec<Option<u64>>,
-    /// How many voters there are, and the place of this one among them.
+    /// The number of voters, and the position of this voter among them.
     pub voters: (u64, u64),
     /// Milliseconds since the Unix epoch.
     pub wall: u64,
 }
 
-/// What is to be done.
+/// The result of [`step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RetentionPlan {
-    /// Take a snapshot of what is applied.
+    /// Whether to take a snapshot of the applied state.
     pub take_snapshot: bool,
-    /// Forget entries up to and including this index.
+    /// The index of the last entry to purge, if any.
     pub purge: Option<u64>,
 }
 
-/// Decides. Forgets whole files only, since nothing less gives space back, and never an entry after the snapshot.
+/// Decides whether to take a snapshot, and how much of the log to purge. It purges only whole files, because less would
+/// free no space, and never an entry after the snapshot.
 pub fn step(reading: &DiskReading, limits: &Limits) -> RetentionPlan {
     RetentionPlan { take_snapshot: is_snapshot_due(reading, limits), purge: purge(reading, limits) }
 }
 
 fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
-    // Whoever waits for its turn may be late by as much again.
+    // A voter that waits for its turn may let the log grow to twice the threshold, so halve the upper limit.
     let most = if reading.voters.0 > 1 { limits.snapshot_after_at_most / 2 } else { limits.snapshot_after_at_most };
     let due = reading.snapshot_bytes.clamp(limits.snapshot_after_at_least.min(most), most);
     let grown = bytes_after(&reading.log, reading.snapshot);
@@ -110,15 +115,16 @@ fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
     reading.applied > reading.snapshot && grown >= due && (is_overdue || is_its_turn(reading))
 }
 
-/// Turns are as long as a snapshot of this size may take. Voters have snapshots of nearly the same size, and so the same turns.
+/// Whether it is this voter's turn to start a snapshot. A turn is long enough to write a snapshot of the current size.
+/// All voters have snapshots of nearly the same size, so they compute the same turns.
 fn is_its_turn(reading: &DiskReading) -> bool {
     let length = TURN.as_millis() as u64 * (reading.snapshot_bytes / OF_ONE_TURN + 1).next_power_of_two();
     let (voters, place) = reading.voters;
     reading.wall / length % voters.max(1) == place
 }
 
-/// Bytes of the files that begin after `index`. The file that holds `index` is left out: counted, it could alone make the
-/// next snapshot due as soon as one was taken.
+/// The bytes of the log files that begin after `index`. The file that holds `index` does not count. Otherwise that file
+/// alone could make the next snapshot due right after the last one.
 fn bytes_after(log: &LogExtent, index: Option<u64>) -> u64 {
     let mut bytes = 0;
     let mut ends_before = None;
@@ -149,33 +155,30 @@ fn purge(reading: &DiskReading, limits: &Limits) -> Option<u64> {
     forget.filter(|forget| Some(*forget) > reading.log.purged)
 }
 
-/// What a voter keeps on disk, in bytes.
+/// The disk space that a voter's log and snapshot use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OnDisk {
-    /// Of the log, all files.
+    /// The bytes of all log files.
     pub log: u64,
-    /// Of the newest snapshot.
+    /// The bytes of the newest snapshot.
     pub snapshot: u64,
 }
 
-/// Looks, decides and tells openraft, again and again.
+/// The task that regularly checks the size of the log, and asks openraft for snapshots and purges.
 #[derive(Debug)]
 pub struct Retention {
-    /// The log.
+    /// The Raft log.
     pub log: LogStore,
-    /// The snapshots.
+    /// The store of snapshots.
     pub snapshots: SnapshotStore,
-    /// The bounds.
+    /// The sizes at which to take snapshots and to purge.
     pub limits: Limits,
-    /// Told what is on disk, each time it was looked.
+    /// Publishes the sizes of the log and the snapshot after each check.
     pub kept: watch::Sender<OnDisk>,
 }
 
 impl Retention {
-    /// Runs until Raft has ended.
-    ///
-    /// # Errors
-    /// [`StorageError::Io`] where the log cannot be looked at.
+    /// Runs until Raft has ended. It fails if [`LogStore::extent`] does.
     pub async fn run(self, raft: Raft<Types, impl RaftStateMachine<Types>>) -> Result<(), StorageError> {
         loop {
             tokio::time::sleep(self.limits.interval).await;
@@ -184,7 +187,7 @@ impl Retention {
             self.kept.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
             let decision = step(&reading, &self.limits);
             if carry_out(&raft, decision).await.is_err() {
-                // Whoever watches Raft itself reports why it ended.
+                // Raft has ended. `leadership::follow` reports the reason.
                 return Ok(());
             }
         }
@@ -213,7 +216,7 @@ fn followers(metrics: &RaftMetrics<Types>) -> Vec<Option<u64>> {
     others.map(|(_, matched)| matched.as_ref().map(|id| id.index)).collect()
 }
 
-/// A learner is due with the first voter.
+/// The number of voters, and this node's position among them. A learner shares the turn of the first voter.
 fn place_among_voters(metrics: &RaftMetrics<Types>) -> (u64, u64) {
     let voters: BTreeSet<_> = metrics.membership_config.membership().voter_ids().collect();
     let before = voters.range(..metrics.id).count();
@@ -225,7 +228,7 @@ async fn carry_out(
     decision: RetentionPlan,
 ) -> Result<(), openraft::errors::Fatal<Types>> {
     if decision.take_snapshot {
-        // Repeated while one is being built it changes nothing.
+        // Openraft ignores this request while it is already building a snapshot.
         raft.trigger().snapshot().await?;
     }
     if let Some(index) = decision.purge {

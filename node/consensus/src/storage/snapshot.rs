@@ -1,4 +1,5 @@
-//! Snapshots: the state at one position of the log, in one file that is verified whole before it replaces another.
+//! A snapshot is one file with the state at one position of the log. A new snapshot is verified completely before it
+//! replaces the old one.
 //!
 //! ```text
 //!   build:    parts(&cluster) ──► snapshot-1.tmp ──► fsync ──► verify ──► rename to `snapshot` ──► fsync of the folder
@@ -27,11 +28,11 @@ use self::format::{Damage, ReadError, Reader};
 pub use self::store::{SnapshotReceiver, SnapshotStore};
 use super::error::StorageError;
 
-/// Most bytes of one piece of [`Snapshot::chunks`].
+/// The most bytes in one piece of [`Snapshot::chunks`].
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// A snapshot that can be read, sent and installed. A handle: clones are the same snapshot, and it stays readable after
-/// another has taken its place.
+/// A handle to a snapshot that can be read, sent and installed. Clones share the file, which stays readable after a
+/// newer snapshot has replaced it.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     content: Arc<DropAside<SnapshotContent>>,
@@ -42,25 +43,26 @@ struct SnapshotContent {
     header: Header,
     bytes: u64,
     file: File,
-    /// Where the file is while it is not yet the current one: removed with the last handle.
+    /// The temporary path of the file until it becomes the current snapshot. Dropping the last handle removes a file
+    /// that is still there.
     unadopted: Mutex<Option<PathBuf>>,
-    /// Where it is once it is the current one.
+    /// The path of the file once it is the current snapshot.
     adopted: PathBuf,
 }
 
 impl Snapshot {
-    /// What it says before the state.
+    /// The header of the snapshot.
     pub fn header(&self) -> &Header {
         &self.content.header
     }
 
-    /// Its size in bytes.
+    /// The size of the snapshot in bytes.
     pub fn size(&self) -> u64 {
         self.content.bytes
     }
 
-    /// Its bytes in pieces of at most [`CHUNK_BYTES`], for [`SnapshotReceiver::push`]. Each call begins anew. Reading blocks
-    /// for one piece at a time.
+    /// The bytes of the snapshot in pieces of at most [`CHUNK_BYTES`], for [`SnapshotReceiver::push`]. Each call starts
+    /// at the beginning. The iterator blocks on the disk for each piece.
     pub fn chunks(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> + Send + use<> {
         let mut reader = self.reader();
         std::iter::from_fn(move || {
@@ -73,20 +75,15 @@ impl Snapshot {
         })
     }
 
-    /// Verifies every byte, holding no more than a section of it at a time.
-    ///
-    /// # Errors
-    /// [`StorageError::Damaged`] with the place; [`StorageError::NewerFormat`].
+    /// Verifies every byte of the snapshot. This keeps only one section in memory at a time.
     pub fn verify(&self) -> Result<Header, StorageError> {
         let (header, mut parts) = self.parts()?;
         while parts.next_part().map_err(|e| self.refused(e))?.is_some() {}
         Ok(header)
     }
 
-    /// Reads the state, and with it verifies every byte.
-    ///
-    /// # Errors
-    /// [`StorageError::Damaged`] with the place; [`StorageError::NewerFormat`]; [`StorageError::Contradiction`] where whole parts make no state.
+    /// Reads the state, which also verifies every byte. This fails with [`StorageError::Contradiction`] if the parts
+    /// are intact but do not form a valid state.
     pub fn read(&self) -> Result<(Header, Cluster), StorageError> {
         let (header, mut reader) = self.parts()?;
         let mut failed = None;
@@ -97,7 +94,7 @@ impl Snapshot {
             })
         });
         let made = from_parts(parts);
-        // Whatever the parts made, it counts only where each of them was whole and none was left unread.
+        // Read to the end of the file. The state is valid only if every part and the footer are intact.
         while failed.is_none() && reader.next_part().map_err(|e| self.refused(e))?.is_some() {}
         match (failed, made) {
             (Some(error), _) => Err(self.refused(error)),
@@ -133,13 +130,13 @@ impl Snapshot {
 impl Drop for SnapshotContent {
     fn drop(&mut self) {
         if let Some(path) = self.unadopted.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // Where it cannot be removed, the next start does it.
+            // If the file cannot be removed now, the next start removes it.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Reads by position, so that several can read one file.
+/// Reads at its own position, so that several readers can share one open file.
 struct ContentReader {
     content: Arc<DropAside<SnapshotContent>>,
     position: u64,

@@ -1,13 +1,13 @@
-//! The records of the write-ahead log, byte for byte.
+//! The byte format of the records in the write-ahead log.
 //!
 //! ```text
 //!   log id  = mark | term | node | index | CRC32C            vote = mark | term | node | committed | CRC32C
-//!   payload = length | CRC32C of the length | bytes          a record = type | these | CRC32, by raft-log
+//!   payload = length | CRC32C of the length | bytes          a record = type | its values | CRC32, by raft-log
 //! ```
 //!
-//! raft-log takes *the file ends inside a record* as a torn write and cuts it. So nothing but the end of the file may
-//! ever look like it: sizes are fixed or carry a checksum of their own, and everything begins with a mark that no other
-//! piece begins with. Damage is then always `InvalidData`, which raft-log refuses.
+//! If a file ends inside a record, raft-log assumes a torn write and cuts the record off. So damage must never look
+//! like an early end of the file. Every size is therefore fixed or has its own checksum, and each kind of value begins
+//! with its own marker byte. Damage then always gives `InvalidData`, and raft-log refuses to open the log.
 
 use std::io::{self, Read, Write};
 
@@ -17,12 +17,13 @@ use raft_log::codeq::{Decode, Encode};
 
 use super::format::{StoredLogId, StoredVote};
 
-// Neither 0, 1 (raft-log's tags of an optional value, and its version) nor the other: see the head of this file.
+// The markers differ from each other, and from the bytes 0 and 1, which raft-log uses for its version and for optional
+// values. The module documentation explains why.
 const LOG_ID_MARK: u8 = 0xA5;
 const VOTE_MARK: u8 = 0xC3;
 const USER_DATA_MARK: u8 = 0x96;
 
-/// What raft-log keeps for us.
+/// The types that Pando stores in raft-log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Records;
 
@@ -42,18 +43,19 @@ impl raft_log::Types for Records {
     }
 }
 
-// What the cache holds beside the bytes of an entry: its key, the tree around it, the handle of the bytes.
+// The bytes that raft-log's cache needs for an entry in addition to the payload: the key, a share of the tree, and the
+// handle.
 const CACHE_OVERHEAD: u64 = 128;
 
-/// The bytes of an entry's payload; what is in them is no business of the log.
+/// The encoded payload of an entry. The log does not interpret these bytes.
 #[derive(Debug, Clone)]
 pub(super) struct RecordedPayload(pub Bytes);
 
-/// We keep nothing in raft-log's place for more.
+/// An empty value for raft-log's user data, which Pando does not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NoUserData;
 
-/// Called once the disk has what was written before it, or will never have it.
+/// A callback that runs once the earlier writes are synced, or once they have failed.
 ///
 /// raft-log drops the callbacks that still wait when its flush thread fails. Such a callback is called with `None`.
 pub(super) struct Flushed(Option<Box<OnFlush>>);
@@ -162,7 +164,8 @@ fn write_checked(mut out: impl Write, bytes: &[u8]) -> io::Result<usize> {
 }
 
 fn read_checked<const N: usize>(mut input: impl Read, mark: u8, what: &str) -> io::Result<[u8; N]> {
-    // The mark first and alone: a record of another type may be shorter, and its end would look like a torn write.
+    // Read and check the marker before the rest. A record of another type may be shorter, and reading past its end
+    // would look like a torn write.
     read_mark(&mut input, mark, what)?;
     let mut bytes = [mark; N];
     input.read_exact(&mut bytes[1..])?;

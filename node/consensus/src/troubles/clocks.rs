@@ -18,30 +18,32 @@ use tokio::time::Instant;
 use super::{TroubleKind, Troubles};
 use crate::control::Control;
 
-/// Clocks agree if they differ by at most so many milliseconds. NTP keeps them far closer.
+/// Two clocks agree if they differ by at most this many milliseconds. NTP keeps them far closer.
 const TOLERANCE: u64 = 2_000;
-/// A later answer says too little about the time.
+/// The time limit for a voter's answer. A later answer would be too imprecise for a comparison.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// A node reads its own clock this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A voter asks the other voters this often. So does an agent that has no majority to compare with.
+/// A voter asks the other voters for their time this often. So does an agent whose clock no majority has confirmed.
 const VOTERS_ASK_EVERY: Duration = Duration::from_secs(5);
-/// There may be many agents, and their clocks decide nothing.
+/// An agent with a confirmed clock asks the voters this often. That is rare, because there may be many agents, and
+/// their clocks decide nothing.
 const AGENTS_ASK_EVERY: Duration = Duration::from_secs(300);
 
-/// The wall clock of a node. If it is wrong, it shows the time of the majority instead. Clones share it.
+/// The wall clock of a node. If the local clock is wrong, this shows the time of the majority of the voters instead.
+/// Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct WallClock(Arc<Mutex<Comparison>>);
 
 #[derive(Debug, Default)]
 struct Comparison {
-    /// What the clock of each other voter showed, and when.
+    /// The last reading of each other voter's clock, and when it was taken.
     readings: BTreeMap<NodeName, (u64, Instant)>,
     /// The number of all voters.
     voters: usize,
-    /// Whether this node is one of them.
+    /// Whether this node is a voter.
     is_voter: bool,
-    /// The last leadership of this node in which it has asked the others.
+    /// The last leadership epoch of this node in which it has asked the other voters for their time.
     asked_in: Option<u64>,
 }
 
@@ -49,7 +51,7 @@ struct Comparison {
 enum ClockVerdict {
     /// A majority of the voters agrees with this clock.
     Right,
-    /// A majority agrees on another time. This is one of those voters, and its time.
+    /// A majority of the voters agrees on another time. The fields are one of those voters and its time.
     Wrong(NodeName, u64),
     /// No majority is known to agree on any time.
     Undecided,
@@ -65,7 +67,8 @@ impl WallClock {
         }
     }
 
-    /// Whether the leadership `round` may fire schedules. A new leader without a comparison first asks the other voters once.
+    /// Whether the clock is checked well enough to fire schedules in the leadership `round`. A new leader without a
+    /// result of the comparison must first ask the other voters once.
     pub fn is_checked(&self, round: u64) -> bool {
         let comparison = self.comparison();
         comparison.asked_in == Some(round) || comparison.judge(human::now()) != ClockVerdict::Undecided
@@ -93,7 +96,8 @@ impl Comparison {
     }
 }
 
-/// Keeps the comparison current, reports a wrong clock, and hands over leadership because of it. It never returns.
+/// Compares the clocks regularly and reports a wrong one. A leader with a wrong clock transfers its leadership. This
+/// never returns.
 pub async fn compare(
     own: NodeName,
     control: Option<Control>,
@@ -144,7 +148,8 @@ pub async fn compare(
     }
 }
 
-/// A voter that does not answer keeps its last reading, so that the other two of three can still be told apart.
+/// Reads the clocks of the other voters. A voter that does not answer keeps its last reading. With one of three voters
+/// down, that reading still shows which of the other two clocks is wrong.
 async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory: &Directory) {
     let voters = directory.voters();
     {

@@ -10,10 +10,11 @@ use pando_protocol::{human, sentences};
 use super::{TroubleKind, Troubles};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// While a voter restarts, the way through another voter may work a moment before the direct one.
+/// A detour is reported only after this long. While a voter restarts, a detour may work a moment before the direct
+/// connection does.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
-/// Reports a slow disk, lasting detours and the end of the certificate. It never returns.
+/// Reports a slow disk, lasting detours and an expiring certificate. It never returns.
 pub async fn look(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -17,12 +17,14 @@ use crate::control::Control;
 
 /// The pause between two tries of a failing node.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// The leader tries the next few nodes this often.
+/// The leader tests the TCP ports of the next few nodes this often.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 const SURVEYED_AT_ONCE: usize = 8;
-/// A port counts as blocked after so many failures in a row. One failure may be a lost packet or a node that starts.
+/// A port counts as blocked after this many failures in a row. A single failure may come from a lost packet or a
+/// starting node.
 const FAILURES: u32 = 3;
-/// A node is tried last for at least this long, because its kernel accepts connections even if the node hangs.
+/// A failing node stays on the list for at least this long. A successful connection proves little, because the kernel
+/// accepts connections even if the node hangs.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The nodes to which a TCP connection has failed. Clones share them.
@@ -33,7 +35,7 @@ pub struct FailingNodes(Arc<Mutex<BTreeMap<NodeName, FailingNode>>>);
 struct FailingNode {
     address: String,
     since: Instant,
-    /// The tries in a row in which only UDP worked.
+    /// The number of consecutive attempts in which the node answered over UDP, but not over TCP.
     blocked: u32,
 }
 

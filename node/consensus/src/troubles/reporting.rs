@@ -1,4 +1,4 @@
-//! Tells the voters what this node has found. A node without troubles sends nothing.
+//! Sends the troubles that this node has found to the voters. A node without troubles sends nothing.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{REPORT_LIFETIME, Troubles};
 
-/// Reports at each change, and regularly while there is a trouble. It never returns.
+/// Sends a report after each change, and regularly while this node sees a trouble. It never returns.
 pub async fn report(own: NodeName, troubles: Troubles, peers: Peers, directory: Directory) {
     let mut changes = troubles.found.subscribe();
     let pause = REPORT_LIFETIME / 3;

@@ -17,13 +17,13 @@ use pando_protocol::codec::{self, CodecError, ENTRY_LIMIT};
 use pando_supervision::Batch;
 use serde::{Deserialize, Serialize};
 
-/// The byte before a batch that tells it from other payloads: the index of the variant [`SealedPayload::Batch`].
+/// The byte that marks a payload as a batch. It is the index of the variant [`SealedPayload::Batch`].
 const MARK: u8 = 1;
 
 /// Encodes like the first variants of [`super::wire::Payload`] and of the payload in the log.
 #[derive(Serialize)]
 enum Writing<'a> {
-    #[allow(dead_code)] // Its place is what counts.
+    #[allow(dead_code)] // This variant only gives `Batch` the index 1.
     Blank,
     Batch(&'a Batch),
 }
@@ -39,7 +39,7 @@ enum SealedPayload {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Bytes", into = "Bytes")]
 pub struct Sealed {
-    /// The codec's version, [`MARK`], then the batch.
+    /// The codec's version byte, then [`MARK`], then the encoded batch.
     bytes: Bytes,
     open: Arc<Mutex<Option<Batch>>>,
 }
@@ -48,16 +48,14 @@ impl Sealed {
     /// Encodes a batch. Even the leader later decodes it from these bytes, so all voters apply exactly the same
     /// commands.
     ///
-    /// # Errors
-    /// [`CodecError::TooLarge`] if it exceeds [`ENTRY_LIMIT`] bytes.
+    /// This fails if the batch exceeds [`ENTRY_LIMIT`] bytes.
     pub fn new(batch: &Batch) -> Result<Self, CodecError> {
         Self::under(u32::MAX, batch)
     }
 
-    /// Seals a batch for voters that may know only this version of the rules. Newer details are left out.
+    /// Encodes a batch for voters that may know only this version of the rules. Newer optional fields are left out.
     ///
-    /// # Errors
-    /// As [`Self::new`], and [`CodecError::TooNew`].
+    /// This fails like [`Self::new`], and with [`CodecError::TooNew`] if a command requires a newer version.
     pub fn under(rules: u32, batch: &Batch) -> Result<Self, CodecError> {
         let mut bytes = Vec::with_capacity(256);
         codec::encode_under::<ENTRY_LIMIT>(rules, &mut bytes, &Writing::Batch(batch))?;
@@ -71,8 +69,8 @@ impl Sealed {
         matches!(**bytes, [codec::VERSION | codec::EXTENDED_VERSION, MARK, ..]).then(|| Self::from(bytes.clone()))
     }
 
-    /// Wraps the bytes that followed a log id in a frame, with the batch that they were decoded to. Returns `None` if
-    /// they do not begin as those of [`Self::new`] do.
+    /// Wraps the bytes that followed a log id in a received frame, together with their decoded `batch`. Returns `None`
+    /// if the bytes do not begin with the marker of a batch.
     pub fn received(version: u8, behind_the_id: &[u8], batch: Batch) -> Option<Self> {
         let written = behind_the_id.strip_prefix(&[MARK])?;
         let bytes = [&[version, MARK], written].concat().into();
@@ -94,19 +92,14 @@ impl Sealed {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Takes the decoded batch, or decodes it.
-    ///
-    /// # Errors
-    /// Any [`CodecError`], if a newer build wrote the bytes.
+    /// Takes the decoded batch if there is one, and decodes the bytes otherwise. Decoding can fail if a newer build
+    /// wrote them.
     pub fn open(&self) -> Result<Batch, CodecError> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
         open.map_or_else(|| self.decode(), Ok)
     }
 
     /// Decodes the batch from its bytes. This can be repeated.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub fn decode(&self) -> Result<Batch, CodecError> {
         match codec::decode::<SealedPayload, ENTRY_LIMIT>(&self.bytes)? {
             SealedPayload::Batch(batch) => Ok(batch),

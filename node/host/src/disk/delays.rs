@@ -10,7 +10,8 @@ use tokio::time::Instant;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 /// One operation of this length makes a disk slow.
 const STALL: Duration = Duration::from_secs(1);
-/// So do this many syncs in a row of [`SLOW_SYNC`] each. A single one happens on any busy machine.
+/// This many syncs in a row also make a disk slow, if each takes [`SLOW_SYNC`]. A single slow sync happens on any busy
+/// machine.
 const SYNCS_IN_A_ROW: usize = 3;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Slow syncs count for longer than other operations, because a quiet node seldom syncs.

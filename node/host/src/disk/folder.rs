@@ -1,4 +1,4 @@
-//! Folders that are there after a power failure.
+//! Creates and syncs folders, so that they survive a power failure.
 #![expect(clippy::disallowed_methods, reason = "at the start of a node, and for snapshots on the disk threads")]
 
 use std::fs::{DirBuilder, File};
@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// Makes `folder` and those above it if they are missing, durably. Only this user may enter the new ones.
+/// Creates `folder` and its missing parents, and syncs them. Only this user may enter the new folders.
 pub fn make(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! How large a replicated state fits into the memory of this process.
+//! Computes the largest replicated state that fits into the memory of this process.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,11 +7,11 @@ use super::MemoryReading;
 /// The largest weight of the state, in bytes, that a voter can hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// By its limit alone.
+    /// The capacity that follows from the memory limit alone.
     pub planned: u64,
-    /// By what it really uses now. This is never above `planned`.
+    /// The capacity that follows from the current memory usage. It is never above `planned`.
     pub now: u64,
-    /// Its limit and what sets it, for people.
+    /// The memory limit and its source, as text for error messages.
     pub limit: String,
 }
 
@@ -27,7 +27,7 @@ impl Capacity {
     }
 }
 
-/// What a voter needs for its program, its connections and the newest part of its log.
+/// The bytes that a voter needs for its program, its connections and the newest part of its log.
 const WITHOUT_STATE: u64 = 64 << 20;
 
 #[cfg(test)]

@@ -10,11 +10,12 @@ use rustix::process::{Resource, getrlimit};
 /// The tightest limit, and how much of it is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryReading {
-    /// Bytes that the limit leaves to this process. What other processes use under the same limit is taken off.
+    /// The bytes that the limit leaves to this process, after subtracting what other processes use under the same
+    /// limit.
     pub usable: u64,
     /// Bytes that this process uses, without its program.
     pub used: u64,
-    /// What sets the limit.
+    /// The source of the limit, such as a flag or a cgroup.
     pub source: &'static str,
 }
 
@@ -24,7 +25,7 @@ impl fmt::Display for MemoryReading {
     }
 }
 
-/// Reads all limits. One that cannot be read does not count.
+/// Reads all limits and returns the tightest. A limit that cannot be read is ignored.
 pub fn read(flag: Option<u64>) -> MemoryReading {
     if crate::played::surroundings().is_some() {
         return MemoryReading { usable: flag.unwrap_or(UNLIMITED), used: 0, source: "the simulator" };
@@ -52,7 +53,8 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
     MemoryReading { usable, used, source }
 }
 
-/// What the cgroup of this process and those above it leave to it. In a container only the top folder may exist.
+/// The bytes that this process may use under its cgroup and that cgroup's parents. In a container, only the top folder
+/// may exist.
 fn of_cgroups(memberships: &str, root: &Path, own: u64) -> Option<u64> {
     let of_hierarchy = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

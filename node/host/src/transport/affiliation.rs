@@ -1,7 +1,7 @@
-//! Which cluster this node belongs to, and whether another node belongs to the same one.
+//! Knows which cluster this node belongs to, and checks whether another node belongs to the same one.
 //!
-//! Certificates prove only the name of a cluster. Two clusters can share a name, so nodes also compare a random id. Each node
-//! describes itself in a [`Card`], and `greeting` exchanges the cards. See `docs/design.md#cluster-ids`.
+//! Certificates prove only the name of a cluster. Two clusters can share a name, so nodes also compare a random id.
+//! Each node describes itself in a [`Card`], which `id_exchange` sends to the peer. See `docs/design.md#cluster-ids`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,23 +16,25 @@ use tokio::time::Instant;
 
 /// A node of another cluster dials several times a second. The warning about it is repeated only this often.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// A node of another cluster counts as gone if it was not met for this long.
+/// A node of another cluster counts as gone if no connection to it was refused for this long.
 const MET_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a node tells another node about itself.
+/// The description of its cluster that a node sends to another node when they connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
-    /// The id of its cluster. It is `None` if the node has not joined a cluster yet, or if its cluster uses older rules.
+    /// The id of the node's cluster. It is `None` if the node has not joined a cluster yet, or if its cluster uses
+    /// older rules.
     pub cluster: Option<ClusterId>,
-    /// The address that it advertises.
+    /// The address that the node advertises.
     pub address: Option<String>,
-    /// The voters and learners that it knows.
+    /// The voters and learners that the node knows.
     pub members: Vec<Member>,
-    /// Whether it holds the state, and a leader with a majority confirms that state.
+    /// Whether the node holds the state, and a leader with a majority confirms that state.
     pub is_confirmed: bool,
 }
 
-/// What this node knows about its cluster and about the nodes that it has met. It is cheap to clone.
+/// Checks the cluster ids of peers. It holds this node's own handshake, and what it has learned from the handshakes of
+/// others. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Affiliation(Arc<Shared>);
 
@@ -83,12 +85,12 @@ impl Affiliation {
         self.0.card.borrow().cluster
     }
 
-    /// This node's card, now and later.
+    /// Subscribes to this node's handshake.
     pub fn watch(&self) -> watch::Receiver<Card> {
         self.0.card.subscribe()
     }
 
-    /// Changes this node's card.
+    /// Changes this node's handshake.
     pub fn update(&self, change: impl FnOnce(&mut Card)) {
         self.0.card.send_if_modified(|card| {
             let before = card.clone();
@@ -105,12 +107,12 @@ impl Affiliation {
         others.advertised.insert(own.clone(), advertise.to_owned());
     }
 
-    /// The address that a node advertised when it last met this one.
+    /// The address that `node` advertised in its last handshake with this node.
     pub fn advertised(&self, node: &NodeName) -> Option<String> {
         self.others().advertised.get(node).cloned()
     }
 
-    /// Names a node of another cluster that this node has just met, and says what to do.
+    /// A message that names a recently refused node of another cluster, and says what to do.
     pub fn foreign_node(&self) -> Option<String> {
         self.others().foreign.values().find(|node| node.met.elapsed() < MET_WITHIN).map(|node| node.why.clone())
     }
@@ -143,10 +145,8 @@ impl Affiliation {
         addresses
     }
 
-    /// Acts on the card of another node.
-    ///
-    /// # Errors
-    /// The node belongs to another cluster. The text says so, and what to do.
+    /// Checks the handshake of another node. If that node belongs to another cluster, the error says so and gives
+    /// advice.
     pub(super) fn meet(&self, meeting: &Meeting, theirs: &Card) -> Result<(), String> {
         let (ours, Meeting { own, peer, .. }) = (self.0.card.borrow().clone(), meeting);
         let (our_id, their_id) = (in_words(ours.cluster), in_words(theirs.cluster));
@@ -192,7 +192,7 @@ impl Affiliation {
     }
 }
 
-/// No clock takes part in this decision, and neither does the length of a log.
+/// Decides whether two nodes belong to the same cluster. The decision uses neither clocks nor the length of a log.
 fn judge(meeting: &Meeting, ours: &Card, theirs: &Card) -> Verdict {
     let share_a_member = ours.members.iter().any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
     let know_other_members = !share_a_member && !ours.members.is_empty() && !theirs.members.is_empty();
@@ -229,7 +229,7 @@ mod tests {
     const OLD: [(&str, u64); 3] = [("n1", 1), ("n2", 2), ("n3", 3)];
     const NEW: [(&str, u64); 3] = [("n1", 11), ("n2", 12), ("n3", 13)];
 
-    /// A node and its card. Every node advertises `NAME:1`.
+    /// A node and its handshake. Every node advertises `NAME:1`.
     fn node(name: &str, id: Option<u64>, members: &[(&str, u64)], is_confirmed: bool) -> (NodeName, Card) {
         let member = |(name, raft_id): &(&str, u64)| Member {
             name: name.parse().unwrap(),

@@ -1,14 +1,14 @@
-//! Which certificate this node shows: the one it started with, then each that was put in its place while it ran.
+//! The certificate of this node. The node loads a renewed certificate from its folder without a restart.
 //!
 //! ```text
-//!   folder ──read every 2 s──► [Renewal] ──whole, of the same node and CA──► Credentials   what is dialled with, QUIC and TCP
-//!                                  │                                └──────► endpoint      what QUIC answers with
-//!                                  └──anything else──► a warning; the former one goes on
+//!   folder ──read every 2 s──► [Renewal] ──valid, same node and CA──► Credentials   for dialling, and for TCP
+//!                                  │                           └────► endpoint      for accepting QUIC
+//!                                  └──anything else──► a warning; the node keeps its current certificate
 //! ```
 //!
-//! Contents are compared, not times: a mounted secret is swapped as a whole, with whatever times it has. Connections that are
-//! open stay open. The guard reads the folder itself when it has something to report, and QUIC's reset keys stay those with
-//! which the process began, since its connections carry what was made of them.
+//! The node compares the contents of the files, because a mounted secret may be replaced with any timestamps. A renewal
+//! leaves open connections open. The guard reads the folder itself before it sends an obituary. QUIC's reset keys never
+//! change while the process runs, because open connections hold tokens that were derived from them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::threads::DiskThreads;
 
-/// Who this node is on the network, as of now. Cheap to clone.
+/// The current identity of this node on the network. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Credentials {
     shown: watch::Receiver<Identity>,
@@ -32,35 +32,36 @@ pub struct Credentials {
     folder: Arc<Path>,
 }
 
-/// Takes renewed certificates over.
+/// The task that loads renewed certificates.
 pub struct Renewal {
     folder: PathBuf,
     endpoint: Endpoint,
     tuning: Tuning,
     shown: watch::Sender<Identity>,
-    /// What is shown was made of these.
+    /// The files from which the current identity was loaded.
     taken: IdentityFiles,
-    /// What is wrong with the files, and how many times in a row that was seen.
+    /// The reason why the files in the folder are unusable, and the number of reads in a row that found it.
     trouble: Option<(String, u32)>,
     warned_of_end: Option<Instant>,
 }
 
-/// What a look at the folder showed.
+/// The result of reading the folder again.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
-    /// What is shown already.
+    /// The files are those of the current identity.
     Same,
-    /// Other files, which are shown from now on.
+    /// The files have changed, and the node now uses them.
     Renewed,
-    /// Files that cannot be shown.
+    /// The files have changed, but the node cannot use them.
     Trouble {
         why: String,
-        /// Whether it is to be told now: seen twice, since files that are just being replaced do not fit for a moment.
+        /// Whether to log a warning now. That happens at the second read, because files may not match while they are
+        /// being replaced.
         is_news: bool,
     },
 }
 
-/// Why files cannot take the place of those before.
+/// The reason why new files cannot replace the current ones.
 #[derive(Debug, thiserror::Error)]
 enum Unfit {
     #[error(transparent)]
@@ -78,8 +79,8 @@ enum Unfit {
 }
 
 impl Credentials {
-    /// Shows `identity`, which was made of `files` in `folder`, until [`Renewal::run`] finds others there. `endpoint` is the one
-    /// that accepts.
+    /// Uses `identity`, which was loaded from `files` in `folder`, until [`Renewal::run`] finds new files there.
+    /// `endpoint` is the QUIC endpoint that accepts connections.
     pub fn renewable(
         folder: PathBuf,
         (files, identity): (IdentityFiles, Identity),
@@ -93,12 +94,12 @@ impl Credentials {
         (credentials, renewal)
     }
 
-    /// Those that never change.
+    /// Credentials that are never renewed.
     pub fn fixed(identity: Identity) -> Self {
         Self { shown: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
     }
 
-    /// The cluster that this node belongs to.
+    /// The check of cluster ids, which also knows the id of this node's cluster.
     pub fn affiliation(&self) -> &super::Affiliation {
         &self.affiliation
     }
@@ -108,11 +109,10 @@ impl Credentials {
         self.shown.borrow().clone()
     }
 
-    /// Stores a new certificate for the present key, and waits until the node shows it. Only one file changes, so a
+    /// Stores a new certificate for the current key, and waits until the node uses it. Only one file changes, so a
     /// crash cannot leave a key and a certificate that do not match.
     ///
-    /// # Errors
-    /// The end of a sentence about this node.
+    /// The text of an error is meant to follow the name of this node in a sentence.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn install(&self, certificate: String) -> Result<(), String> {
         let (folder, own) = (self.folder.clone(), self.now());
@@ -135,7 +135,7 @@ impl Credentials {
     }
 }
 
-/// The identity in these files, if it can take the place of `shown`.
+/// The identity in these files, if it can replace the current one.
 fn fitting(files: &IdentityFiles, shown: &Identity) -> Result<Identity, Unfit> {
     let identity = Identity::from_files(files)?;
     if identity.own() != shown.own() {
@@ -148,7 +148,7 @@ fn fitting(files: &IdentityFiles, shown: &Identity) -> Result<Identity, Unfit> {
 }
 
 impl Renewal {
-    /// Takes up each renewed certificate. This never returns.
+    /// Polls the folder and loads each renewed certificate. This never returns.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn run(mut self) {
         loop {
@@ -182,7 +182,8 @@ impl Renewal {
         let shown = self.shown.borrow().clone();
         match read.map_err(Unfit::from).and_then(|files| Ok((fitting(&files, &shown)?, files))) {
             Ok((identity, files)) => {
-                // Before anybody dials with it, so that no peer meets the old one where it heard of the new.
+                // Switch the accepting side first, so that a peer that has seen the new certificate never gets the old
+                // one afterwards.
                 quic::accept_as(&self.endpoint, &identity, &self.tuning);
                 self.shown.send_replace(identity);
                 self.taken = files;
@@ -225,7 +226,7 @@ impl Renewal {
         self.warned_of_end = Some(Instant::now());
     }
 
-    /// The time that the certificate has left; `None` where it is over.
+    /// The time until the certificate expires, or `None` if it has expired.
     fn left(&self) -> Option<Duration> {
         self.shown.borrow().valid_until().duration_since(SystemTime::now()).ok()
     }
@@ -235,9 +236,10 @@ impl Renewal {
     }
 }
 
-/// Three small files are read each time: often enough that whoever renews sees it happen, at no cost worth a thought.
+/// The time between two reads of the folder. Reading three small files is cheap, and an operator soon sees a renewal
+/// take effect.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(2);
-/// From so long before the end on it is warned of, once a day.
+/// The node warns once a day if its certificate expires within this time.
 pub const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -259,7 +261,7 @@ mod tests {
         IdentityFiles::read(folder)
     }
 
-    /// The node `n1` as it was made, with its folder.
+    /// Creates the node `n1`, and returns its folder too.
     fn n1(cluster: &Cluster) -> (PathBuf, Credentials, Renewal) {
         let folder = cluster.folder("n1", Role::Node);
         let files = read(&folder).unwrap();
@@ -269,7 +271,7 @@ mod tests {
         (folder, credentials, renewal)
     }
 
-    /// The certificate that an endpoint shows to whoever dials it.
+    /// The certificate that the endpoint presents to a node that dials it.
     async fn shown_by(renewal: &Renewal, cluster: &Cluster) -> Vec<u8> {
         let near = cluster.dialler("n2");
         let address = renewal.endpoint.local_addr().unwrap().to_string();
@@ -321,7 +323,7 @@ mod tests {
         }
         fs::remove_file(folder.join(KEY_FILE)).unwrap();
         assert!(news(renewal.look(read(&folder))).0.contains("there is no"));
-        // Mended by what was meant: taken at once.
+        // Valid new files are loaded at once, even after broken ones.
         cluster.authority().renew(&folder).unwrap();
         assert_eq!(renewal.look(read(&folder)), Seen::Renewed);
         assert_eq!(credentials.now().name().as_str(), "n1");

@@ -6,8 +6,8 @@
 //!        ◄═══════════ the bytes of the stream ════════►
 //! ```
 //!
-//! The voter in the middle only copies bytes, so it can delay or lose a beat but never answer one. It passes nothing on that
-//! was passed to it, so a stream takes one hop at most.
+//! The voter in the middle only copies bytes, so it can delay or lose a beat but never answer one. It never forwards a
+//! stream that was already forwarded, so a stream passes through at most one other voter.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,26 +29,25 @@ const SETUP_LIMIT: Duration = Duration::from_secs(5);
 /// The first frame on a stream of [`Channel::Forward`]. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hop {
-    /// Pass this stream on.
+    /// Asks the receiver to forward this stream.
     To {
         /// The voter that should get it.
         voter: NodeName,
-        /// The byte of its channel.
+        /// The byte that identifies the channel of the stream.
         channel: u8,
     },
-    /// Serve this stream as if the node had opened it.
+    /// Asks the receiver to serve this stream as if `node` had opened it.
     From {
-        /// The node, by the certificate that the forwarding voter has checked.
+        /// The node that opened the stream. The forwarding voter has checked its certificate.
         node: NodeName,
-        /// The byte of its channel.
+        /// The byte that identifies the channel of the stream.
         channel: u8,
     },
 }
 
 /// Opens a stream to `voter` through the voter `via`, which has a name and an address.
 ///
-/// # Errors
-/// One of the two hops does not work within `limit`, or one of the voters is too old for this.
+/// This fails if a hop does not work within `limit`, or if one of the voters is too old to forward streams.
 pub async fn open(
     peers: &Peers,
     (via, address): (&NodeName, &str),
@@ -66,11 +65,8 @@ pub async fn open(
     timeout(limit, opening).await?
 }
 
-/// Takes a stream of [`Channel::Forward`]. If it is for another voter, this function carries it until it ends. If it is for this
-/// voter, it is returned with the name and the channel of its origin.
-///
-/// # Errors
-/// The stream is refused or breaks.
+/// Serves a stream of [`Channel::Forward`]. A stream for another voter is forwarded until it ends. A stream for this
+/// voter is returned, with the name and the channel of its origin.
 pub async fn serve(
     mut stream: IncomingStream,
     peers: &Peers,
@@ -135,7 +131,7 @@ impl Detours {
         DetourInUse(self, voter)
     }
 
-    /// Notes that `voter` has answered a beat. If that was over a detour, it counts for this long.
+    /// Records that `voter` has answered a beat. If it did so over a detour, it counts as the leader for `valid_for`.
     pub fn note_answer(&self, voter: &NodeName, valid_for: Duration) {
         if let Some(detour) = self.detours().get_mut(voter) {
             detour.leads_until = Instant::now() + valid_for;
@@ -152,7 +148,7 @@ impl Detours {
         self.detours().values().any(|detour| detour.leads_until > Instant::now())
     }
 
-    /// The detours that have lasted this long: each voter, and the one through which it is reached.
+    /// The detours that have lasted for at least `age`. Each is a pair of the target voter and the voter in the middle.
     pub fn older_than(&self, age: Duration) -> Vec<(NodeName, NodeName)> {
         let detours = self.detours();
         let old = detours.iter().filter(|(_, detour)| detour.since.elapsed() >= age);

@@ -18,7 +18,7 @@ use super::Credentials;
 use super::peers::Peers;
 use super::server::{self, IncomingStream};
 
-/// Longer than anything takes that works.
+/// The time limit of a test step. Every step that works ends much sooner.
 pub const LIMIT: Duration = Duration::from_secs(10);
 
 /// A cluster's certificates.
@@ -27,7 +27,7 @@ pub struct Cluster {
     name: &'static str,
 }
 
-/// Somebody who dials.
+/// A node that only dials, and accepts no connections.
 pub struct Dialler {
     pub identity: Identity,
     pub endpoint: Endpoint,

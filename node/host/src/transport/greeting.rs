@@ -1,13 +1,13 @@
 //! The first stream of a QUIC connection between two nodes. On it they compare their clusters.
 //!
 //! ```text
-//!   dialling node ── MARK, card ──► accepting node
-//!                 ◄──── card ─────
-//!                 ◄═ newer cards ═►                  until both nodes have a cluster id
+//!   dialling node ── MARK, handshake ──► accepting node
+//!                 ◄──── handshake ─────
+//!                 ◄═ newer handshakes ═►                  until both nodes have a cluster id
 //! ```
 //!
-//! The dialling node opens no other stream before the answer. A build without cluster ids takes the mark for an unknown channel
-//! and ends the stream, and the connection then works without this check.
+//! The dialling node opens no other stream before the answer arrives. A build without cluster ids treats the mark as an
+//! unknown channel and ends the stream. The connection then works without this check.
 
 use std::time::Duration;
 
@@ -22,17 +22,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::affiliation::{Affiliation, Card, Meeting};
 
-/// The first byte of a greeting. No [`Channel`] has this number.
+/// The first byte of the stream of this exchange. No [`Channel`] has this number.
 pub(super) const MARK: u8 = 0x80;
-/// The time for a card to arrive, or for a new node to learn its cluster id. After it, the connection is closed.
+/// The time for a handshake to arrive, or for a new node to learn its cluster id. After it, the connection is closed.
 const LIMIT: Duration = Duration::from_secs(5);
-/// The dialling node has this long to read the card that makes it close the connection.
+/// The peer has this long to read the last handshake, which makes it close the connection itself.
 const LAST_CARD: Duration = Duration::from_secs(1);
 
-/// What the dialling side of a connection has said about its cluster.
+/// The cluster that the dialling side of a connection has named.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Stated {
-    /// It is a client, or a node of a build without cluster ids.
+    /// The peer has named no cluster. It is a client, or a node of a build without cluster ids.
     #[default]
     Nothing,
     Cluster(Option<ClusterId>),
@@ -42,10 +42,8 @@ pub(super) enum Stated {
 /// Keeps the other node informed until both have a cluster id. Dropping it lets an unused connection close.
 pub(super) type Updates = AbortOnDropHandle<()>;
 
-/// Greets the node that was dialled. Returns `None` if its build has no cluster ids.
-///
-/// # Errors
-/// The node belongs to another cluster, or does not answer.
+/// Exchanges handshakes with the node that was dialled. Returns `None` if its build has no cluster ids. Fails if the
+/// node belongs to another cluster or does not answer.
 pub(super) async fn greet(
     affiliation: &Affiliation,
     meeting: Meeting,
@@ -79,7 +77,7 @@ pub(super) async fn greet(
     }))))
 }
 
-/// Answers a greeting, and notes in `stated` what the other node says.
+/// Answers the handshake of a dialling node, and records its cluster in `stated`.
 pub(super) async fn answer(
     affiliation: &Affiliation,
     meeting: Meeting,
@@ -154,22 +152,22 @@ struct Greeting {
 
 impl Greeting {
     fn new(affiliation: &Affiliation, meeting: Meeting, (writer, reader): (FrameWriter, FrameReader)) -> Self {
-        // Beats wait for the greeting, so messages must not hold it up.
+        // Beats wait for this exchange, so it gets their priority.
         writer.rank(Channel::Lease);
         Self { affiliation: affiliation.clone(), meeting, ours: affiliation.watch(), sent: None, writer, reader }
     }
 
-    /// Sends this node's card if it has changed.
+    /// Sends this node's handshake if it has changed.
     async fn tell(&mut self) {
         let card = self.ours.borrow_and_update().clone();
         if self.sent.as_ref() != Some(&card) {
-            // The other node stops reading once it knows enough. Its last card may still be on the way.
+            // The other node stops reading once it knows enough. Its last handshake may still be on the way.
             _ = self.writer.send(&card).await;
             self.sent = Some(card);
         }
     }
 
-    /// Compares the cards whenever one changes, until both nodes have the same id or the stream ends.
+    /// Compares the handshakes whenever one changes, until both nodes have the same id or the stream ends.
     async fn follow(&mut self, mut theirs: Card, note: impl Fn(Stated)) -> Result<(), String> {
         loop {
             let met = self.affiliation.meet(&self.meeting, &theirs);
@@ -178,7 +176,7 @@ impl Greeting {
             self.tell().await;
             met?;
             if self.sent != before {
-                // The card that was sent may be newer than the one that was compared.
+                // The handshake that was sent may be newer than the one that was compared.
                 continue;
             }
             if theirs.cluster.is_some() && self.sent.as_ref().is_some_and(|sent| sent.cluster == theirs.cluster) {

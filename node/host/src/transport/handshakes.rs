@@ -10,20 +10,20 @@ use tokio::time::Instant;
 
 /// From this many handshakes on, a caller must first show that it receives packets at its address. That costs one round trip.
 const UNPROVEN: usize = 128;
-/// One address may have this many, so that a single slow host cannot lock the others out.
+/// The most handshakes for one address, so that a single slow host cannot lock the others out.
 const PER_ADDRESS: usize = 256;
-/// All addresses together may have this many.
+/// The most handshakes for all addresses together.
 const MOST: usize = 1_024;
-/// A handshake takes about a third of this time.
+/// The time between two handshakes of sessions. A handshake takes about a third of this time.
 const SESSION_EVERY: Duration = Duration::from_millis(3);
-/// Half of the shortest time that a runner allows for a dial.
+/// The longest wait of a session's handshake. It is half of the shortest time that a runner allows for a dial.
 const LONGEST_WAIT: Duration = Duration::from_millis(300);
 
 /// Counts the handshakes that are under way, by address.
 #[derive(Clone, Default)]
 pub(super) struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One handshake. It counts until this is dropped.
+/// The permit for one handshake. The handshake counts until the permit is dropped.
 pub(super) struct Handshake(Handshakes, IpAddr);
 
 #[derive(Debug, PartialEq)]

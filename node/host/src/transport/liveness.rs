@@ -1,11 +1,12 @@
-//! TCP beside QUIC, for the one thing that QUIC cannot tell: whether a process died or is only silent.
+//! TCP connections that show whether a process has died or is only silent. QUIC cannot tell the difference.
 //!
 //! ```text
 //!   hold ──TLS, "hold"──► serve        open until one of the processes dies; the kernel closes it within microseconds
 //!   obituary::send ──TLS, obituary──► serve ──► bounded queue ──► reply
 //! ```
 //!
-//! A connection that closed and cannot be made again says that the process is gone. It never says that its children are.
+//! If a connection closes and cannot be opened again, the peer's process is gone. That proves nothing about its
+//! children.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,16 +36,17 @@ use tracing::debug;
 use super::node_port::{self, NodeListener, NodeStream};
 use super::{Credentials, handshake_id, tcp};
 
-/// What a connection is for: the first and only frame from whoever made it. Variants are only ever appended.
+/// The purpose of a connection. It is the only frame that the dialling side sends. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FirstWord {
-    /// Keep it open as long as you live.
+    /// Asks the receiver to keep the connection open for as long as its process lives.
     Hold,
-    /// Everything that ran under a session is gone; answered with an [`ObituaryReply`].
+    /// Reports that all processes of a session are gone. The answer is an [`ObituaryReply`].
     Obituary(Obituary),
 }
 
-/// An obituary whose sender is verified to be the node it is about, and where its reply goes.
+/// An obituary and the channel for its reply. The sender's certificate was checked to be that of the node that the
+/// obituary names.
 pub type Notice = (Obituary, oneshot::Sender<ObituaryReply>);
 
 /// A connection that begins with this byte is a tunnel for services. A TLS handshake never begins with it.
@@ -52,8 +54,8 @@ pub const TUNNEL_MARK: u8 = b'T';
 
 /// Accepts connections of peers until `stop`, then closes them all.
 ///
-/// `obituaries` is a bounded queue; while it is full for longer than some seconds, senders are told to try another voter.
-/// Tunnels go to `tunnels` before their handshake, so that they cost this thread nothing more.
+/// `obituaries` is a bounded queue. If it stays full for several seconds, the sender is told to try another voter.
+/// Tunnels go to `tunnels` before their TLS handshake, so they cause no further work on this thread.
 pub async fn serve(
     mut listener: NodeListener,
     credentials: Credentials,
@@ -70,7 +72,7 @@ pub async fn serve(
             accepted = listener.accept() => accepted,
         };
         let Ok((socket, peer)) = accepted else {
-            // Out of descriptors: some must be closed before another try makes sense.
+            // The process has probably run out of file descriptors. Wait until some are closed.
             sleep(PAUSE).await;
             continue;
         };
@@ -92,7 +94,7 @@ pub async fn serve(
             }
         });
     }
-    // The listener first: whoever sees its connection close must not be able to make it again.
+    // Close the listener first. A peer that sees its connection close must not be able to connect again.
     drop(listener);
     tasks.close();
     tasks.wait().await;
@@ -138,7 +140,7 @@ async fn connection(
     Ok(())
 }
 
-/// Shakes hands; where that fails because of versions the error says which ones.
+/// Accepts a TLS handshake. If the protocol versions do not match, the error names the versions of both sides.
 pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
     cluster: Option<ClusterId>,
@@ -213,14 +215,15 @@ struct Held {
 }
 
 impl Held {
-    /// Makes a closed connection again, to the very address it had: a name that a dead container took with it would only cost
-    /// time. `None` where nobody listens there in time.
+    /// Reopens a closed connection, or returns `None` if nothing accepts it in time. It dials the resolved address,
+    /// because the name of a dead container may be gone and a lookup would waste time.
     async fn again(&self) -> Option<client::TlsStream<NodeStream>> {
         let patience = SHORTEST_PATIENCE.max(2 * self.rtt);
         let mut pause = SHORTEST_PAUSE;
         loop {
             let socket = timeout(patience, node_port::connect_to(self.peer)).await.ok()?.ok()?;
-            // Somebody listens. Of a process that dies the kernel closes one socket after the other; then the next round finds nobody.
+            // The kernel closes the sockets of a dying process one by one, so its listener may still accept. The next
+            // attempt then fails.
             if let Ok(Ok(stream)) = timeout(SETUP, greet(&self.credentials.now(), &self.name, socket)).await {
                 return Some(stream);
             }
@@ -252,7 +255,7 @@ async fn greet(identity: &Identity, name: &NodeName, socket: NodeStream) -> io::
     Ok(stream)
 }
 
-/// Returns when the other side closed the connection, in whatever way. What it says meanwhile is of no interest.
+/// Returns when the connection has closed or failed. Any data that arrives is ignored.
 async fn until_closed(stream: &mut (impl AsyncRead + Unpin)) {
     let mut ignored = [0; 64];
     while !matches!(stream.read(&mut ignored).await, Ok(0) | Err(_)) {}
@@ -272,7 +275,8 @@ pub async fn read_frame<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpi
     }
 }
 
-/// A peer whose machine vanished closes nothing; without this its place would be taken for ever.
+/// Turns on TCP keepalive. A peer whose machine has vanished closes nothing, so its connection would otherwise stay
+/// open forever.
 pub fn notice_lost_machines(socket: &TcpStream) -> io::Result<()> {
     rustix::net::sockopt::set_socket_keepalive(socket, true)?;
     rustix::net::sockopt::set_tcp_keepidle(socket, KEEP_ALIVE)?;
@@ -287,29 +291,30 @@ fn late(what: &str, limit: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("{what} took longer than {limit:?}"))
 }
 
-/// Held connections and obituaries at once: seven voters and a thousand agents' guards in a bad moment.
+/// The most connections at once. That is enough for seven voters and the obituaries of a thousand agents.
 const CONNECTIONS: usize = 1024;
 /// Time for a handshake and the first frame.
 const SETUP: Duration = Duration::from_secs(5);
 /// Time for an obituary to get into the log.
 const TAKING: Duration = Duration::from_secs(5);
-/// Between tries of a connection that was never made.
+/// The pause between two attempts to open the first connection.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Before a connection that was accepted and not greeted is made again: at first so long, then twice as long each time.
+/// The first pause after a reconnect whose TLS handshake has failed. It doubles with each failure.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
-/// Time for a closed connection to be made again, on a LAN.
+/// The time allowed for reopening a closed connection on a LAN.
 const SHORTEST_PATIENCE: Duration = Duration::from_millis(20);
 /// Silence after which the kernel asks whether the other machine is there.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::transport::fixture::{Cluster, LIMIT};
-    use crate::transport::obituary;
     use pando_protocol::ids::SessionId;
     use tokio::net::TcpListener;
     use tokio::task::JoinHandle;
+
+    use super::*;
+    use crate::transport::fixture::{Cluster, LIMIT};
+    use crate::transport::obituary;
 
     struct Voter {
         address: String,
@@ -359,7 +364,7 @@ mod tests {
     async fn a_connection_that_can_be_made_again_is_no_death() {
         let cluster = Cluster::new("grove");
         let voter = voter(&cluster, "n1").await;
-        // Between the two: it cuts the first connection and passes the others on.
+        // A proxy between the two nodes cuts the first connection and forwards the second.
         let cutter = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (between, target) = (cutter.local_addr().unwrap().to_string(), voter.address.clone());
         let (again, mut seen_again) = mpsc::channel(1);
@@ -420,13 +425,14 @@ mod tests {
         voter.serving.await.unwrap();
     }
 
-    /// Both ends of a handshake over TCP: what whoever accepts said, and what whoever connects said.
+    /// Runs both ends of a TLS handshake that must fail. Returns the errors of the accepting and of the connecting
+    /// side.
     async fn handshake(
         accepts: impl Future<Output = io::Result<server::TlsStream<TcpStream>>>,
         connects: impl Future<Output = io::Result<client::TlsStream<impl AsyncRead + AsyncWrite + Unpin>>>,
     ) -> [String; 2] {
         let (accepted, connected) = timeout(LIMIT, async { tokio::join!(accepts, connects) }).await.unwrap();
-        // With TLS 1.3 the side that connects is done first, and reads the refusal behind it.
+        // With TLS 1.3, the connecting side finishes first, and sees the refusal only at its next read.
         let connected = match connected {
             Ok(mut stream) => stream.read(&mut [0]).await.map(drop).map_err(tls::in_words),
             Err(error) => Err(error),

@@ -1,16 +1,16 @@
-//! What goes over the network between nodes, and how nodes meet clients.
+//! The connections between nodes, and those from clients.
 //!
 //! ```text
-//!   UDP  server    accepts QUIC ──► IncomingStream { peer, channel, reader, writer } ──► whoever serves that channel
-//!        peers     one connection for each (lane, node), dialled once for all who want it
-//!        detour    a stream to a voter through another voter
-//!   TCP  liveness  held connections whose closing says that a process died; obituaries
-//!        obituary  the blocking other end of those, for the guard
-//!   both credentials  the certificate that is shown, renewed while the node runs
-//!        affiliation  the cluster id, which `greeting` compares on QUIC and `handshake_id` on TCP
+//!   UDP  server            accepts QUIC ──► IncomingStream ──► the code that serves its channel
+//!        peers             dials one shared connection for each lane and node
+//!        detour            carries a stream to a voter through another voter
+//!   TCP  liveness          holds connections that close if a process dies, and receives obituaries
+//!        obituary          sends obituaries with blocking calls, for the guard
+//!   both credentials       holds the node's certificate, and reloads it after a renewal
+//!        cluster_id_check  compares cluster ids, through `id_exchange` on QUIC and `handshake_id` on TCP
 //! ```
 //!
-//! Every connection is mutual TLS; what a peer may do is decided by whoever serves the channel.
+//! Every connection uses mutual TLS. The code that serves a channel decides what the peer may do.
 
 pub mod affiliation;
 pub mod credentials;

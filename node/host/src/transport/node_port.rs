@@ -11,7 +11,7 @@ use tokio_util::either::Either;
 use super::tcp;
 use crate::played::{self, Connections, PlayedStream};
 
-/// A TCP connection between two nodes. The right one is played.
+/// A TCP connection between two nodes. The left variant is real, and the right one is simulated.
 pub type NodeStream = Either<TcpStream, Box<dyn PlayedStream>>;
 
 /// The TCP port of a node.

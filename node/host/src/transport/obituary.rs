@@ -1,4 +1,4 @@
-//! Sends an obituary: blocking, without a runtime or threads, because the guard that sends it has neither.
+//! Sends an obituary with blocking calls, because the guard has no async runtime and no further threads.
 #![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
 
 use std::io::{self, Read, Write};
@@ -17,14 +17,14 @@ use rustls::{ClientConnection, StreamOwned};
 use super::handshake_id;
 use super::liveness::FirstWord;
 
-/// Tells the voter `voter` at `address` (`host:port`) that everything which ran under a session is gone, and waits for its
-/// reply. May be repeated, at any voter. A voter of another cluster than `cluster` refuses the connection.
+/// Reports to `voter` at `address` (`host:port`) that all processes of a session are gone, and waits for the reply. The
+/// call may be repeated, at any voter. A voter of another cluster than `cluster` refuses the connection.
 ///
-/// Only resolving a host's name is not bound by `limit`: the system's resolver has times of its own. An address in digits
-/// does not ask it.
+/// `limit` bounds everything except the lookup of a host name, for which the system's resolver has its own timeouts. A
+/// numeric address needs no lookup.
 ///
-/// # Errors
-/// [`io::ErrorKind::TimedOut`] after `limit`; otherwise what kept the reply from coming. It may have been recorded even so.
+/// The obituary may have been recorded even if this returns an error, such as [`io::ErrorKind::TimedOut`] after
+/// `limit`.
 pub fn send(
     identity: &Identity,
     cluster: Option<ClusterId>,
@@ -74,7 +74,7 @@ fn receive(stream: &mut StreamOwned<ClientConnection, Timed>) -> io::Result<Obit
     }
 }
 
-/// A socket on which everything together has one deadline, however slowly the other side drips.
+/// A socket with one deadline for all reads and writes together, however slowly the peer sends.
 struct Timed {
     socket: TcpStream,
     end: Instant,
@@ -114,10 +114,11 @@ fn late() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::transport::fixture::Cluster;
     use pando_protocol::client::identity::Role;
     use pando_protocol::ids::SessionId;
+
+    use super::*;
+    use crate::transport::fixture::Cluster;
 
     #[test]
     fn a_voter_that_never_answers_costs_no_more_than_the_limit() {

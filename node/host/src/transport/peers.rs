@@ -1,15 +1,16 @@
-//! Connections to other nodes: one for each (lane, node), dialled once for everybody who waits for it.
+//! The pool of connections to other nodes. It has one connection for each lane and node, and all callers share one
+//! dial.
 //!
 //! ```text
 //!   absent ──asked──► dialling (a task of its own) ──► up ──closed──► absent
-//!                          └──failed──► resting (50 to 200 ms) ──asked──► dialling
+//!                          └──failed──► backing off (50 to 200 ms) ──asked──► dialling
 //! ```
 //!
-//! A caller that gives up does not cancel the dial: heartbeats give up after 50 ms, and a handshake that was begun anew each
-//! time would never end.
+//! A caller that gives up does not cancel the dial. Heartbeats give up after 50 ms, and a TLS handshake that restarted
+//! so often might never finish.
 //!
-//! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`. It ends with
-//! a `greeting`, which refuses a node of another cluster.
+//! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`.
+//! Each dial ends with `id_exchange`, which refuses a node of another cluster.
 
 use std::collections::HashMap;
 use std::io;
@@ -36,7 +37,8 @@ use super::greeting::{self, Updates};
 use super::{Affiliation, Credentials};
 use crate::threads;
 
-/// What a connection is for. Lanes do not share a connection, because one whose receiver is slow holds up all its streams.
+/// The purpose of a connection. Lanes do not share a connection, because a slow receiver holds up all streams of its
+/// connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Raft's appends, votes and snapshots.
@@ -49,7 +51,7 @@ pub enum Lane {
     Call,
     /// Logs and relayed reads, which a slow client may hold up, and the content of files.
     Bulk,
-    /// Questions about one address. No other address of the node is tried.
+    /// Requests to one exact address. No other address of the node is tried.
     Probe,
     /// The streams that this voter passes on for other nodes, except their beats.
     Forwarded,
@@ -84,14 +86,15 @@ struct ConnectionPool {
 #[derive(Debug)]
 struct Slot {
     address: String,
-    /// Dials that failed since one worked.
+    /// The number of failed dials since the last successful one.
     failures: u32,
-    /// The reason of the last refusal that was logged: a peer that refuses is dialled again and again, and told of once.
+    /// The reason of the last logged refusal. A refusing peer is dialled repeatedly, but each reason is logged only
+    /// once.
     refused: Option<String>,
     /// When a caller last asked for the connection.
     used: Instant,
     state: DialState,
-    /// It is `None` unless the node has answered the greeting.
+    /// The task that sends newer handshakes. It is `None` unless the node has answered the exchange of cluster ids.
     greeting: Option<Updates>,
 }
 
@@ -123,12 +126,12 @@ impl Peers {
         }))
     }
 
-    /// Who dials.
+    /// The identity with which this node dials.
     pub fn identity(&self) -> Identity {
         self.0.credentials.now()
     }
 
-    /// The cluster of the node that dials.
+    /// The check of cluster ids, which also knows the id of this node's cluster.
     pub fn affiliation(&self) -> &Affiliation {
         self.0.credentials.affiliation()
     }
@@ -138,12 +141,11 @@ impl Peers {
         &self.0.credentials
     }
 
-    /// The connection to the node `name`, which is dialled at `address` (`host:port`, resolved at each dial) if there is none.
-    /// Its certificate is verified to be that node's.
+    /// Returns the connection to the node `name`. If there is none, this resolves and dials `address` (`host:port`),
+    /// and checks that the certificate belongs to that node.
     ///
-    /// # Errors
-    /// [`io::ErrorKind::TimedOut`] after `limit`; [`io::ErrorKind::ConnectionRefused`] where dialling failed, or failed just
-    /// now and the pause after it outlasts `limit`.
+    /// The error is [`io::ErrorKind::TimedOut`] after `limit`. It is [`io::ErrorKind::ConnectionRefused`] if the dial
+    /// fails, or if the pause after an earlier failure lasts beyond `limit`.
     pub async fn connection(
         &self,
         lane: Lane,
@@ -160,7 +162,7 @@ impl Peers {
                 DialStep::Wait(mut dialled) => {
                     let done = timeout_at(end, dialled.wait_for(Option::is_some)).await;
                     let done = done.map_err(|_| late(name, address, limit))?;
-                    // The sender goes without a word only when the runtime is going down.
+                    // The sender is dropped without a result only if the runtime shuts down.
                     let result = done.map(|done| done.clone()).unwrap_or_default();
                     let result = result.unwrap_or_else(|| Err("this node is stopping".to_owned()));
                     return result.map_err(|why| refused(name, address, &why));
@@ -171,8 +173,8 @@ impl Peers {
 
     /// Opens a stream for `channel` to a node.
     ///
-    /// # Errors
-    /// As [`Self::connection`]; also [`io::ErrorKind::ConnectionReset`] where the connection is lost meanwhile.
+    /// This fails like [`Self::connection`], and with [`io::ErrorKind::ConnectionReset`] if the connection is lost
+    /// meanwhile.
     pub async fn open(
         &self,
         lane: Lane,
@@ -192,11 +194,10 @@ impl Peers {
         Ok(opened.map_err(|_| late(name, address, limit))??)
     }
 
-    /// One request and its one answer, on a stream of their own. `limit` bounds each silence, not the whole transfer.
+    /// Sends one request on a new stream, and returns its answer. `limit` bounds each silence, not the whole transfer.
     ///
-    /// # Errors
-    /// As [`Self::open`]; also [`io::ErrorKind::InvalidData`] where the answer cannot be read. After
-    /// [`io::ErrorKind::TimedOut`] and [`io::ErrorKind::ConnectionReset`] the request may have been acted on.
+    /// This fails like [`Self::open`], and with [`io::ErrorKind::InvalidData`] if the answer cannot be decoded. After
+    /// [`io::ErrorKind::TimedOut`] or [`io::ErrorKind::ConnectionReset`], the peer may have acted on the request.
     pub async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         lane: Lane,
@@ -222,7 +223,8 @@ impl Peers {
         }
     }
 
-    /// All voters of a cluster with an id answer greetings. An older build may have founded a second cluster.
+    /// All voters of a cluster with an id take part in the exchange of ids. An older build may have founded a second
+    /// cluster.
     fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
         let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.greeting.is_none();
         self.affiliation().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
@@ -309,15 +311,15 @@ impl Peers {
         Err(failures.join("; "))
     }
 
-    // A panic while it is held leaves every slot as it was or as it should be.
+    // Poisoning can be ignored, because a panic under this lock leaves every slot consistent.
     fn slots(&self) -> MutexGuard<'_, HashMap<(Lane, NodeName), Slot>> {
         self.0.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Slot {
-    /// A peer that closes what it accepted, because this node does not belong there or speaks another version, is not dialled
-    /// again at once.
+    /// Delays the next dial if the peer has refused the connection, because this node belongs elsewhere or speaks
+    /// another version.
     fn rest_where_refused(&mut self, name: &NodeName) {
         let DialState::Up(connection) = &self.state else { return };
         let Some(lost) = connection.close_reason().filter(quic::is_refusal) else { return };
@@ -360,7 +362,7 @@ async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: us
     }
 }
 
-/// The pause after a dial failed that followed `failures` others.
+/// The pause after a failed dial. `failures` is the number of failures before it.
 fn rest(failures: u32) -> Duration {
     SHORTEST_REST.saturating_mul(1 << failures.min(10)).min(LONGEST_REST)
 }
@@ -373,11 +375,13 @@ fn late(name: &NodeName, address: &str, limit: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("node {name} at {address}: no answer within {limit:?}"))
 }
 
-/// The stored address of a node is dialled alone for the time of a dial divided by this, so it wins if it still works.
+/// The other addresses of a node wait for the dial timeout divided by this number, so the stored address wins if it
+/// still works.
 const HEAD_START: u32 = 6;
-/// So soon a peer that was just started is tried again.
+/// The first pause after a failed dial. It is short, because the peer may be just starting.
 const SHORTEST_REST: Duration = Duration::from_millis(50);
-/// A peer that comes back is found within this and a round trip; a dead one costs at most five dials a second.
+/// The longest pause after a failed dial. A returning peer is found within this time plus a round trip, and a dead one
+/// costs five dials a second.
 const LONGEST_REST: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
@@ -473,7 +477,7 @@ mod tests {
         near.peers.connection(Lane::Heartbeat, &named("n2"), &address, LIMIT).await.unwrap();
     }
 
-    /// The port is free as soon as the last handle of the old endpoint has gone, in a task of quinn's.
+    /// Waits until the port is free. A task of quinn releases it after the last handle of the old endpoint is dropped.
     async fn free(address: &str) {
         let until = Instant::now() + LIMIT;
         while std::net::UdpSocket::bind(address).is_err() {

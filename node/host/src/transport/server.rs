@@ -1,11 +1,11 @@
-//! Accepts QUIC connections and hands on their streams, each with the verified name of its peer.
+//! Accepts QUIC connections and dispatches their streams, each with the verified name of its peer.
 //!
 //! ```text
-//!   endpoint ──► handshake (own task, deadline) ──► peer named? ──► streams (own task each) ──► whoever serves them
+//!   endpoint ──► handshake (own task, deadline) ──► peer named? ──► streams (own task each) ──► their handlers
 //! ```
 //!
-//! It does not look into streams beyond the first byte, and leaves permissions to the code that serves a stream. Streams of a
-//! node of another cluster are not handed on: see `greeting`.
+//! The server reads only the first byte of a stream, and leaves permissions to the code that serves it. It does not
+//! pass on the streams of a node of another cluster. See `id_exchange`.
 
 use std::time::Duration;
 
@@ -30,17 +30,18 @@ use crate::threads::Pool;
 /// A stream that a peer opened, after its channel byte.
 #[derive(Debug)]
 pub struct IncomingStream {
-    /// Who opened it, by the verified certificate; always of our cluster.
+    /// The peer that opened the stream, according to its verified certificate. That certificate always names this
+    /// cluster.
     pub peer: PeerName,
-    /// What it is for.
+    /// The channel of the stream.
     pub channel: Channel,
-    /// What the peer stated about its connection. It is `None` if the peer is of the first release.
+    /// The purpose that the peer stated for its connection. It is `None` if the peer is of the first release.
     pub purpose: Option<Purpose>,
-    /// What the peer says.
+    /// Reads the frames from the peer.
     pub reader: FrameReader,
-    /// What the peer hears.
+    /// Writes frames to the peer.
     pub writer: FrameWriter,
-    /// The connection it belongs to.
+    /// The connection of the stream.
     pub connection: Connection,
 }
 
@@ -58,8 +59,8 @@ impl Streams for mpsc::Sender<IncomingStream> {
     }
 }
 
-/// Accepts until `stop`, then closes the endpoint with a reason and waits for its tasks. The endpoint's own dialled connections
-/// close with it, so whoever still has to say something to peers stops before.
+/// Accepts connections until `stop`, then closes the endpoint with a reason and waits for its tasks. That also closes
+/// the connections that this node has dialled, so finish all calls to peers before you cancel `stop`.
 ///
 /// Each stream is served in a task of its own, on the threads of its connection.
 pub async fn serve(
@@ -187,7 +188,7 @@ async fn handshake(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> 
     }
 }
 
-/// The peer's name, if it belongs here; else the connection is closed with the reason.
+/// Returns the peer's name if the peer may connect. Otherwise this closes the connection with the reason.
 fn welcome(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> Option<PeerName> {
     let named = PeerName::of(connection);
     let reason = match (quic::other_version(connection), &named) {
@@ -217,12 +218,13 @@ const GOODBYE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::Arc;
 
-    use crate::transport::fixture::{Cluster, LIMIT};
     use pando_protocol::client::{frames, tls};
     use quinn::crypto::rustls::QuicClientConfig;
+
+    use super::*;
+    use crate::transport::fixture::{Cluster, LIMIT};
 
     #[tokio::test]
     async fn streams_come_with_the_name_of_their_peer() {
@@ -282,7 +284,7 @@ mod tests {
             let (mut writer, _) = frames::open(&connection, Channel::Peer).await?;
             writer.send(&7u32).await
         };
-        // Said or not, as fast as the refusal comes.
+        // The write may fail, depending on how soon the refusal arrives.
         _ = said.await;
         let closed = timeout(LIMIT, connection.closed()).await.unwrap();
         let told = quic::describe(&closed);

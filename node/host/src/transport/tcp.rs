@@ -54,9 +54,6 @@ async fn connect_from(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpS
 }
 
 /// Treats a socket that is connected to itself as refused. It then closes with a reset, which frees the port at once.
-///
-/// # Errors
-/// The socket is connected to itself.
 pub fn refuse_itself(socket: impl AsFd) -> io::Result<()> {
     if rustix::net::getpeername(&socket).ok().flatten() != Some(rustix::net::getsockname(&socket)?) {
         return Ok(());

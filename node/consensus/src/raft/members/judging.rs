@@ -15,7 +15,7 @@ use crate::raft::wire::Introduction;
 pub struct MembershipView {
     /// All voters and learners.
     pub members: Vec<MemberRow>,
-    /// The leader.
+    /// The Raft id of the leader.
     pub leader: RaftId,
     /// The log entry of the membership. It is `None` before the first one.
     pub entry: Option<LogId>,
@@ -34,9 +34,9 @@ pub enum Step {
     Reach,
     /// Promote a learner. If a voter of the same name has lost its data, the same change removes it.
     Vote {
-        /// The learner.
+        /// The Raft id of the learner.
         new: RaftId,
-        /// The old Raft id of that voter.
+        /// The old Raft id of the voter that has lost its data, if there is one.
         instead_of: Option<RaftId>,
     },
     /// Transfer the leadership, because the leader itself is to be removed.
@@ -45,7 +45,7 @@ pub enum Step {
     Demote(RaftId),
     /// Remove a learner.
     Drop {
-        /// The learner.
+        /// The Raft id of the learner.
         id: RaftId,
         /// Whether the learner answers but is behind. It may not know yet that it no longer votes, so it is worth
         /// waiting for.
@@ -100,8 +100,8 @@ pub fn judge(change: &MemberChange, now: &MembershipView) -> Step {
     }
 }
 
-/// The steps that replace the member `name` if it has lost its data. `actual` is what the node now says about itself.
-/// `is_over` says that nothing can run under its old sessions any more.
+/// The steps that replace the member `name` if it has lost its data. `actual` is the node's current introduction.
+/// `is_over` is true if the leases of its old sessions have ended.
 pub fn replacement(
     name: &NodeName,
     actual: &Introduction,
@@ -139,16 +139,16 @@ pub enum VoterReplacement {
     Drop(RaftId),
     /// Add the new Raft id as a learner.
     Learn {
-        /// The new id.
+        /// The node's new Raft id.
         id: RaftId,
         /// The address of the node.
         address: String,
     },
     /// Promote the new id and remove the lost one, in a single change.
     Vote {
-        /// The new id.
+        /// The node's new Raft id.
         new: RaftId,
-        /// The lost id.
+        /// The Raft id that the node had before it lost its data.
         instead_of: RaftId,
     },
 }
@@ -213,7 +213,8 @@ impl MembershipView {
         self.members.iter().filter(|member| member.role == MemberRole::Voter)
     }
 
-    /// Checks that a program which knows the rules up to version `known` can apply the log. Otherwise it would stop.
+    /// Checks that a program which knows the rules up to version `known` can apply the log. A member with an older
+    /// program would stop with an error.
     pub fn ensure_known(&self, known: u32) -> Result<(), String> {
         if known >= self.rules {
             return Ok(());
@@ -226,10 +227,10 @@ impl MembershipView {
     }
 }
 
-/// A learner that is at most this many entries behind counts as caught up. A busy leader writes that many in about 100
-/// ms.
+/// A learner counts as caught up if it is at most this many entries behind. A busy leader writes that many in about
+/// 100 ms.
 const CAUGHT_UP: u64 = 1_000;
-/// More voters would slow down every write for little gain in safety.
+/// The largest number of voters. More would slow down every write for little gain in safety.
 const MOST_VOTERS: usize = 7;
 
 #[cfg(test)]
@@ -242,7 +243,7 @@ mod tests {
         name.parse().unwrap()
     }
 
-    /// A member at `NAME:1` that answers; the role by its first letter.
+    /// A member at the address `NAME:1` that answers and has no lag.
     fn member(name: &str, raft_id: RaftId, role: MemberRole) -> MemberRow {
         let address = format!("{name}:1");
         MemberRow { name: named(name), raft_id, role, address, lag: Some(0), answers: Some(true) }
@@ -252,7 +253,7 @@ mod tests {
         MemberRow { answers: Some(false), lag: Some(900_000), ..member(name, raft_id, role) }
     }
 
-    /// Led by the first.
+    /// A view in which the first member leads.
     fn membership_view(members: Vec<MemberRow>) -> MembershipView {
         let known = members.iter().map(|member| (member.raft_id, RULES)).collect();
         MembershipView { leader: members[0].raft_id, members, entry: None, rules: RULES, known }
@@ -308,7 +309,7 @@ mod tests {
         let mut seven: Vec<_> = (1..=7).map(|id| member(&format!("n{id}"), id, MemberRole::Voter)).collect();
         seven.push(member("n8", 8, MemberRole::Learner));
         refused(&promote("n8"), seven, "7 voters already");
-        // Two of four would be there: the new one could not even commit that it votes.
+        // Only two of four voters would answer, so the promotion could not even be committed.
         let mut cut = with(learner());
         (cut[1], cut[2]) = (silent("n2", 2, MemberRole::Voter), silent("n3", 3, MemberRole::Voter));
         refused(&promote("n4"), cut, "there would be 4 voters, of which 2 answer, but 3 are needed: start n2, n3");
@@ -346,18 +347,19 @@ mod tests {
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "foreign data");
         let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
         assert_eq!(replacement(&n3, &empty, true, &now), [learn]);
-        // Its first entries make it initialised; it is known by its id then.
+        // Once the learner has received entries, it reports that it is initialised. The leader then recognizes it by
+        // its new id.
         now.members.push(MemberRow { lag: Some(CAUGHT_UP + 1), ..member("n3", 30, MemberRole::Learner) });
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "it has not caught up");
         now.members[3].lag = Some(3);
         let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [vote]);
-        // Lost again on the way.
+        // The node loses its data a second time before it is promoted.
         assert_eq!(
             replacement(&n3, &actual(31, false), true, &now),
             [VoterReplacement::Drop(30), VoterReplacement::Learn { id: 31, address: "n3:1".into() }]
         );
-        // What is left over afterwards goes.
+        // If the old id remains as a learner after the replacement, it is removed.
         now.members[2].role = MemberRole::Learner;
         now.members[3].role = MemberRole::Voter;
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [VoterReplacement::Drop(3)]);
@@ -377,7 +379,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
-        // The same for one that lost its data and comes back with such a program.
+        // A voter that lost its data is not replaced either if it returns with an old program.
         let n3 = named("n3");
         let actual = |rules| Introduction { name: n3.clone(), raft_id: 30, initialised: false, rules };
         now.members[2] = silent("n3", 3, MemberRole::Voter);

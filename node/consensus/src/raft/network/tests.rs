@@ -11,7 +11,7 @@ use super::super::types::{Entry, LeaderId, LogId};
 use super::*;
 use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
 
-/// A link from n1 to a node n2 that leaves its streams to the test.
+/// A link from n1 to a node n2 that answers nothing by itself. The test serves n2's streams.
 fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
     let (near, far) = (cluster.node("n1"), cluster.node("n2"));
     let limit = Duration::from_millis(300);
@@ -95,7 +95,7 @@ async fn requests_may_end_while_the_last_one_is_held() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, link) = link_to_silence(&cluster, Lane::Raft);
     let (writer, _reader) = link.open(Channel::RaftAppend, LIMIT).await.unwrap();
-    // As those of openraft it panics where it is asked again after its end.
+    // Like openraft's streams, this stream panics if it is polled again after its end.
     let requests = stream::unfold(0..2, |mut left| async move { left.next().map(|_| (heartbeat(), left)) });
     send_appends(2, requests.boxed(), writer, Arc::default(), Deadlines::of(LIMIT, LIMIT)).await;
     let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
@@ -131,7 +131,7 @@ async fn heartbeats_share_a_stream_until_one_is_given_up() {
     let unanswered = async { first.reader.expect::<wire::AppendHeader>().await.unwrap() };
     tokio::select! {
         answer = send_heartbeat() => panic!("nobody answered: {answer:?}"),
-        _ = unanswered => {} // Given up here.
+        _ = unanswered => {} // This drops the pending heartbeat.
     }
     tokio::select! {
         answer = send_heartbeat() => panic!("the late answer of another: {answer:?}"),
@@ -198,7 +198,7 @@ fn deadlines_follow_the_longest_election_and_heartbeats_that_come_often_tell_wha
 async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_reason() {
     let cluster = Cluster::new("grove");
     let [_leader, follower, claimant] = TestVoter::led_by_first(&cluster).await;
-    // A wiped voter gets appends for the id that it has lost. It must not count in place of its former self.
+    // A wiped voter gets appends for the Raft id that it has lost. It must not acknowledge them under that id.
     for (to, node, because) in [(7, 3, "is for Raft id 7"), (2, 1, "belongs to n1")] {
         let mut link = network(&claimant.peers).link(Lane::Raft, to, &follower.member().1);
         let vote = Vote { leader_id: LeaderId { term: 99, node_id: node }, committed: true };

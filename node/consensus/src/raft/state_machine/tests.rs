@@ -20,12 +20,12 @@ use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::retention::{Limits, OnDisk, Retention};
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// Panics in [`PANICKING_RULES`].
+/// The command that makes [`PANICKING_RULES`] panic.
 const POISON: Command = Command::RaiseRules(u32::MAX);
 
 type Machine = StateMachine;
 
-/// As the real ones, but one command changes the state and then panics.
+/// Works like the real rules, but [`POISON`] changes the state and then panics.
 fn apply_or_panic(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     if command == POISON {
         apply(cluster, Stamp { at: stamp.at + Duration::from_secs(1000), ..stamp }, Command::Tick);
@@ -41,7 +41,7 @@ fn batch(seconds: u64, commands: Vec<Command>) -> Sealed {
     Sealed::new(&Batch { stamp: Stamp { at: Duration::from_secs(seconds), wall: seconds }, commands }).unwrap()
 }
 
-/// What the rules make of one tick after another.
+/// The state after one tick at each of these times.
 fn ticked(seconds: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::default();
     for at in seconds {
@@ -120,7 +120,7 @@ impl RaftNetworkV2<Types> for Alone {
     }
 }
 
-/// One voter on one folder.
+/// A single voter with its data folder.
 struct Node {
     raft: Raft<Types, Machine>,
     log: LogStore,
@@ -157,7 +157,7 @@ impl Node {
     }
 }
 
-/// The folder as a node finds it that was killed now.
+/// Copies a data folder as a node would find it after being killed now.
 fn as_killed(folder: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("log")).unwrap();
@@ -180,7 +180,7 @@ async fn what_was_answered_is_there_after_a_kill() {
     let node = Node::start(folder.path(), RULES).await;
     for seconds in 1..50 {
         node.write(batch(seconds, vec![Command::Tick, Command::Tick])).await;
-        // Published before answered.
+        // The state is published before the write is answered.
         assert_eq!(node.state(), ticked((1..=seconds).flat_map(|at| [at, at])));
     }
     let killed = as_killed(folder.path());
@@ -291,7 +291,7 @@ async fn a_log_that_raises_the_rules_beyond_what_this_build_knows_is_refused_bef
     assert!(log.ensure_known_rules(raised, 1).is_ok(), "what a snapshot covers is checked by its header");
 }
 
-/// Every file of a node's folder.
+/// The name and the content of every file in a data folder.
 fn contents(folder: &Path) -> BTreeMap<std::ffi::OsString, Vec<u8>> {
     let files = ["", "log"].into_iter().flat_map(|part| fs::read_dir(folder.join(part)).unwrap());
     let files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());

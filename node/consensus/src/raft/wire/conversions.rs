@@ -52,8 +52,7 @@ impl From<Vote> for types::Vote {
 
 /// Encodes an [`Entry`] as a frame. The bytes of a batch are copied unchanged.
 ///
-/// # Errors
-/// [`CodecError::TooLarge`] if it exceeds a frame.
+/// This fails if the entry exceeds the size limit of a frame.
 pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Vec<u8>, CodecError> {
     let log_id = LogId::from(*log_id);
     let payload = match payload {
@@ -70,9 +69,6 @@ pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Ve
 }
 
 /// Decodes the entry in the body of a frame.
-///
-/// # Errors
-/// [`Senseless`] if the body is not an entry as [`entry_frame`] writes it.
 pub fn entry_in(body: &[u8]) -> Result<types::Entry, Senseless> {
     let said = |error: CodecError| Senseless(error.to_string());
     let Entry { log_id, payload } = codec::decode::<Entry, FRAME_LIMIT>(body).map_err(said)?;
@@ -146,7 +142,7 @@ impl From<Transfer> for TransferLeaderRequest<Types> {
     }
 }
 
-/// A transfer's outcome for the wire.
+/// Converts the outcome of a leadership transfer to its wire type.
 pub fn transfer_answer(response: TransferLeaderResponse<Types>) -> TransferAnswer {
     match response {
         Ok(()) => TransferAnswer::Accepted,
@@ -159,7 +155,7 @@ pub fn transfer_answer(response: TransferLeaderResponse<Types>) -> TransferAnswe
     }
 }
 
-/// A transfer's outcome from the wire.
+/// Converts the outcome of a leadership transfer from its wire type.
 pub fn transfer_response(answer: TransferAnswer) -> TransferLeaderResponse<Types> {
     Err(match answer {
         TransferAnswer::Accepted => return Ok(()),
@@ -172,7 +168,7 @@ pub fn transfer_response(answer: TransferAnswer) -> TransferLeaderResponse<Types
     })
 }
 
-/// An append's outcome for the wire.
+/// Converts the outcome of an append to its wire type.
 pub fn append_answer(result: AppendResult<Types>) -> AppendAnswer {
     match result {
         Ok(matching) => AppendAnswer::Matches(matching.map(LogId::from)),
@@ -181,10 +177,8 @@ pub fn append_answer(result: AppendResult<Types>) -> AppendAnswer {
     }
 }
 
-/// An append's outcome from the wire.
-///
-/// # Errors
-/// The follower refused the append, for this reason.
+/// Converts the outcome of an append from its wire type. If the follower has refused the append, the error gives its
+/// reason.
 pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String> {
     Ok(match answer {
         AppendAnswer::Matches(matching) => Ok(matching.map(Into::into)),
@@ -195,9 +189,6 @@ pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String
 }
 
 /// The header of an append to the voter `to`.
-///
-/// # Errors
-/// [`Senseless`] if there are more entries than a header can count.
 pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Result<AppendHeader, Senseless> {
     let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
     let count = u32::try_from(entries.len()).map_err(|_| Senseless(format!("{} entries at once", entries.len())))?;
@@ -210,7 +201,7 @@ pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Resul
     })
 }
 
-/// An append from its header and entries.
+/// Builds openraft's append request from a received header and its entries.
 pub fn append_request(header: AppendHeader, entries: Vec<types::Entry>) -> AppendEntriesRequest<Types> {
     let AppendHeader { to: _, vote, previous, committed, entries: _ } = header;
     AppendEntriesRequest {
@@ -233,10 +224,7 @@ impl SnapshotHeader {
         }
     }
 
-    /// The leader's vote and the metadata of the snapshot.
-    ///
-    /// # Errors
-    /// [`Senseless`] if the membership is invalid.
+    /// Returns the leader's vote and the metadata of the snapshot. This fails if the membership is invalid.
     pub fn into_parts(self) -> Result<(types::Vote, SnapshotMeta), Senseless> {
         let Self { vote, last, membership_at, membership } = self;
         let last_membership = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
@@ -327,7 +315,7 @@ mod tests {
         let entry = types::Entry { log_id: log_id(5), payload: EntryPayload::Normal(batch) };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
         assert_eq!(entry_in(&body).unwrap(), entry);
-        // Version, term, node and index take a byte each; 251 stands before a number of two bytes.
+        // The version, term, node and index take one byte each. The marker 251 announces a number of two bytes.
         let longer = [&body[..3], &[251, 5, 0], &body[4..]].concat();
         assert!(codec::decode::<Entry, FRAME_LIMIT>(&longer).is_ok(), "the codec takes it");
         assert!(entry_in(&longer).unwrap_err().to_string().contains("takes more bytes than it needs"));

@@ -21,7 +21,7 @@ async fn send(plane: &Plane, sequence: u64) {
     write(plane, sequence, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
 }
 
-/// A session under which a worker takes messages.
+/// Grants a session, and starts a worker under it that is ready for messages.
 async fn with_worker(plane: &Plane) -> SessionId {
     plane.control.propose(Command::RaiseRules(RULES)).await.unwrap().unwrap();
     let session = plane.grant(1).await;

@@ -9,7 +9,7 @@ use super::*;
 
 const BEAT: Duration = Duration::from_millis(200);
 
-/// Beats for this long, and returns what was answered.
+/// Sends beats for this long, and returns the answers.
 async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {

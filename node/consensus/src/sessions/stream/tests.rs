@@ -116,7 +116,7 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
         }
         assert_eq!(plane.grants_proposed(), [0; 0]);
         plane.proves.store(true, Ordering::Relaxed);
-        // Two before the proof: the first one is given up.
+        // Two requests arrive before the proof, so the second replaces the first.
         say.send(RunnerWord::Ask(request(21))).await.unwrap();
         say.send(RunnerWord::Ask(request(22))).await.unwrap();
         let heard = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");

@@ -27,7 +27,7 @@ pub(super) struct LogFiles {
     failed: Option<io::Error>,
 }
 
-/// What a log knows beside its entries.
+/// The vote of a log, and the ids of its last purged, last committed and last entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogPositions {
     pub(super) vote: Option<StoredVote>,
@@ -39,7 +39,7 @@ pub(super) struct LogPositions {
 /// A change of the log.
 #[derive(Debug)]
 pub(super) enum LogChange {
-    /// Nothing but a sync.
+    /// Changes nothing, and only causes a sync.
     None,
     Vote(StoredVote),
     Append(Vec<(StoredLogId, RecordedPayload)>),
@@ -50,7 +50,7 @@ pub(super) enum LogChange {
 }
 
 impl LogFiles {
-    /// Opens and checks the log. Also returns what was cut off its end.
+    /// Opens and checks the log. Also returns the incomplete ends that were cut off.
     pub(super) fn open(folder: &Path, options: &LogOptions) -> Result<(Self, Vec<Cut>), StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
         for file in damage::log_files(folder)? {
@@ -84,7 +84,8 @@ impl LogFiles {
         LogExtent { purged: purged.map(|id| id.index), last: last.map(|id| id.index), files: files.collect() }
     }
 
-    /// The entries that the log has from `from` up to but not including `to`, until `limit` bytes are reached.
+    /// Reads the entries from `from` up to but not including `to`. The read stops after the entry that reaches `limit`
+    /// bytes.
     pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for record in self.log.read(from, to) {
@@ -100,7 +101,8 @@ impl LogFiles {
         Ok(entries)
     }
 
-    /// Hands a commit index and a change to the flush thread. `flushed` is dropped if that fails, or if an earlier write has.
+    /// Passes a commit index and a change to the flush thread. `flushed` is dropped if that fails, or if an earlier
+    /// write has failed.
     pub(super) fn write(&mut self, committed: Option<StoredLogId>, change: LogChange, flushed: Flushed) {
         if self.failed.is_none()
             && let Err(error) = self.change(committed, change).and_then(|()| self.log.flush(true, Some(flushed)))
@@ -109,7 +111,8 @@ impl LogFiles {
         }
     }
 
-    /// Why a write has failed, in words that name the folder. `told` is the error that the flush thread gave for it.
+    /// The error for a failed write, with the folder in its message. `told` is the error that the flush thread has
+    /// reported for this write.
     pub(super) fn failure(&mut self, told: Option<io::Error>) -> io::Error {
         let first = self.fail(told.unwrap_or_else(|| io::Error::other("the write was given up")));
         let copy = io::Error::new(first.kind(), first.to_string());
@@ -119,8 +122,8 @@ impl LogFiles {
         StorageError::io("write the log in", &self.folder)(copy).into()
     }
 
-    /// Returns the first failure. Once the disk has refused a write, raft-log only says that its flush thread is gone. The
-    /// error with which that thread ended is the reason.
+    /// Records a failure, and returns the first one. After a failed write, raft-log only reports that its flush thread
+    /// is gone. So this fetches the error with which that thread ended.
     fn fail(&mut self, error: io::Error) -> &io::Error {
         self.failed.get_or_insert_with(|| match damage::is_from_the_system(&error) {
             true => error,
@@ -161,8 +164,9 @@ impl LogFiles {
         Ok(())
     }
 
-    // A process that was killed leaves records which it wrote and did not sync. From here on they count as kept, so they must
-    // outlive a power failure. The files before the newest were synced before that one got its first record.
+    // A killed process may have left records that it wrote but did not sync. They now count as stored, so they must
+    // survive a power failure. Only the newest file needs a sync, because each older file was synced before the next
+    // one got its first record.
     fn sync_newest(&self) -> Result<(), StorageError> {
         let files = damage::log_files(&self.folder)?;
         if let Some(newest) = files.last() {
@@ -171,7 +175,7 @@ impl LogFiles {
         folder::sync(&self.folder).map_err(StorageError::io("sync the folder", &self.folder))
     }
 
-    // raft-log checks that records follow each other, not that the files it was given are all there were.
+    // raft-log checks that the records are consecutive, but it does not notice if the oldest files are missing.
     fn ensure_contiguous(&self) -> Result<(), StorageError> {
         let LogPositions { purged, last, .. } = self.positions();
         let first = next_index(purged.map(|id| id.index));
@@ -184,7 +188,7 @@ impl LogFiles {
         Ok(())
     }
 
-    // The newest entry tells: a build never writes behind an entry that it does not know.
+    // It is enough to check the newest entry, because a build never appends after an entry that it cannot read.
     fn ensure_known_format(&self) -> Result<(), StorageError> {
         let last = self.positions().last.map_or(0, |id| id.index);
         let newest =
@@ -217,12 +221,13 @@ fn configuration(folder: &Path, options: &LogOptions) -> Result<raft_log::Config
     };
     let mut config = raft_log::Config::new(text);
     config.log_cache_capacity = Some(options.cache_bytes);
-    // Bounded by bytes alone: a million empty entries are 128 MB at most.
+    // The limit on bytes should decide, so the limit on items is high. Even a million empty entries take at most
+    // 128 MB.
     config.log_cache_max_items = Some(1 << 20);
     config.wal.chunk_max_size = Some(options.file_bytes);
     config.wal.flush_batch_wait = Some(options.flush_window);
     config.wal.flush_queue_max_bytes = Some(options.flush_queue_bytes);
-    // Files are read once, front to back; the default of 64 MiB gains nothing.
+    // Files are read once from start to end, so the default buffer of 64 MiB gains nothing.
     config.wal.read_buffer_size = Some(1 << 20);
     config.wal.truncate_incomplete_record = Some(true);
     Ok(config)

@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// What an entry takes in memory beside the bytes of its batch.
+/// The bytes that an entry takes in memory, in addition to its encoded batch.
 const OVERHEAD: usize = 128;
 
 /// Consecutive entries that end with the last entry of the log.
@@ -47,7 +47,8 @@ impl Tail {
         }
     }
 
-    /// The entries from `from` up to but not including `to`, until `limit` bytes are reached. It is `None` if `from` is older.
+    /// Reads the entries from `from` up to but not including `to`, until `limit` bytes are reached. Returns `None` if
+    /// the tail is empty or begins after `from`.
     pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
         let skipped = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
         let mut bytes = 0;
@@ -60,7 +61,7 @@ impl Tail {
     }
 }
 
-/// About how many bytes an entry takes.
+/// The approximate size of an entry in memory, in bytes.
 pub(super) fn weight(entry: &Entry) -> usize {
     OVERHEAD + if let EntryPayload::Normal(sealed) = &entry.payload { sealed.bytes().len() } else { 0 }
 }

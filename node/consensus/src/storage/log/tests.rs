@@ -18,7 +18,7 @@ use crate::types::sealed::Sealed;
 use crate::types::{LeaderId, Types};
 
 impl LogStore {
-    /// Keeps further changes from the disk until the result is dropped.
+    /// Simulates a frozen disk. No further change is written until the result is dropped.
     pub(crate) fn freeze(&self) -> std::sync::mpsc::Sender<()> {
         let (thaw, frozen) = std::sync::mpsc::channel();
         self.shared.thread.queue(move |_| _ = frozen.recv());
@@ -111,7 +111,7 @@ async fn every_flipped_bit_refuses_to_open_and_is_named() {
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     for (record, span) in bounds.windows(2).enumerate() {
         let (begin, after) = (span[0], span[1]);
-        // As the last record, whose end is the end of the file, then with intact records after it.
+        // Test the record first as the last one in the file, and then with intact records after it.
         for end in [after, good.len()] {
             file.set_len(end as u64).unwrap();
             file.write_all_at(&good[..end], 0).unwrap();
@@ -155,7 +155,7 @@ async fn a_torn_end_is_cut_and_what_was_acknowledged_before_stays() {
                     let again = all(&mut open(folder.path()).unwrap()).await;
                     assert_eq!(again.last(), Some(&entry(2, 3, 2)));
                 }
-                // Half a record before zeros cannot be told from damage.
+                // Half a record that is followed by zeros looks like damage, so the log refuses it.
                 Err(StorageError::Damaged { .. }) => assert!(zeros > 0 && end > bounds[bounds.len() - 2]),
                 Err(other) => panic!("{end} bytes and {zeros} zeros: {other}"),
             }
@@ -172,7 +172,7 @@ async fn long_log(folder: &Path) -> LogStore {
     log
 }
 
-/// A disk that is full when a file is begun leaves it so.
+/// Such a file remains if the disk becomes full just when the log begins a new file.
 #[tokio::test]
 async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let folder = tempfile::tempdir().unwrap();
@@ -186,7 +186,7 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let (name, begun) = (last, fs::read(before).unwrap());
     let first = record_bounds(&begun)[1];
     for bytes in [0, 1, first - 1] {
-        // What was opened above has begun a last file of its own.
+        // Opening the log has begun a new last file, so remove that first.
         for newer in damage::log_files(folder.path()).unwrap().into_iter().filter(|path| path > before) {
             fs::remove_file(newer).unwrap();
         }
@@ -245,7 +245,7 @@ async fn entries_stream_through_all_files_and_say_where_one_is_missing() {
 async fn a_read_for_replication_is_bounded_in_bytes_and_never_empty() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
-    // About 300 KiB each, then one beyond the limit by itself.
+    // The first five entries have about 300 KiB each. The sixth alone exceeds the limit of a read.
     let weights = [20_000, 20_000, 20_000, 20_000, 20_000, 120_000, 1];
     append(&mut log, (0u64..).zip(weights).map(|(index, weight)| entry(1, index, weight)).collect()).await;
     let mut next = 0;
@@ -284,7 +284,7 @@ async fn an_empty_log_beside_a_snapshot_is_refused() {
     assert!(log.ensure_follows(None).is_ok());
     let refused = log.ensure_follows(Some(7)).unwrap_err().to_string();
     assert!(refused.contains("the log that belongs to it is gone"), "{refused}");
-    // One that catches up by its first snapshot kept its vote before.
+    // A new voter that catches up through a snapshot has saved a vote before, so its log is not empty.
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 8 }, committed: true };
     RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     assert!(log.ensure_follows(Some(7)).is_ok());
@@ -413,7 +413,7 @@ async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     };
     let folder = tempfile::tempdir().unwrap();
     let file = small_log(folder.path()).await;
-    drop(open(folder.path()).unwrap()); // The code itself is in memory now.
+    drop(open(folder.path()).unwrap()); // This loads the program's own code from the disk.
     let before = read_from_disk();
     drop(open(folder.path()).unwrap());
     let opened = read_from_disk();

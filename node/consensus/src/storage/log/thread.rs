@@ -17,7 +17,8 @@ use crate::storage::wal::Flushed;
 /// The handle of the thread. Dropping it waits until the queue is done and the files are closed.
 #[derive(Debug)]
 pub(super) struct StorageThread {
-    /// The log bounds the bytes of appends in it. Each other caller waits for its answer, or has little to say.
+    /// The queue of the thread. It needs no capacity, because the log limits the bytes of queued appends, and all other
+    /// jobs are small or have a caller that waits for them.
     jobs: UnboundedSender<StorageJob>,
     thread: Option<JoinHandle<()>>,
     files: Arc<Mutex<LogFiles>>,
@@ -53,7 +54,7 @@ impl StorageThread {
         Ok(Self { jobs, thread, files, syncs: Arc::default() })
     }
 
-    /// The files, for the start of a node. This blocks while the thread works on them.
+    /// Direct access to the files, for the start of a node. This blocks while the thread works on them.
     pub(super) fn files(&self) -> MutexGuard<'_, LogFiles> {
         lock(&self.files)
     }
@@ -63,14 +64,14 @@ impl StorageThread {
         _ = self.jobs.send(StorageJob::Do(Box::new(step)));
     }
 
-    /// Queues a step at once, and returns the wait for its result.
+    /// Queues a step at once, and returns a future for its result.
     pub(super) fn ask<T: Send + 'static, F: FnOnce(&LogFiles) -> io::Result<T> + Send + 'static>(
         &self,
         step: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F> {
         let (reply, result) = oneshot::channel();
         self.queue(move |files| {
-            // Raft gives up many reads while the disk hangs.
+            // Skip the step if its caller has given up. Raft gives up many reads while the disk hangs.
             if !reply.is_closed() {
                 _ = reply.send(step(files));
             }
@@ -78,7 +79,7 @@ impl StorageThread {
         async { result.await.map_err(|_| ended())? }
     }
 
-    /// Queues a new commit index and a change. `answer` is called once they are synced, or once they never will be.
+    /// Queues a new commit index and a change. `answer` is called once they are synced, or once the write has failed.
     pub(super) fn write(
         &self,
         committed: Option<StoredLogId>,
@@ -94,7 +95,8 @@ impl StorageThread {
         });
         let flushed = Flushed::new(move |result| match result {
             Some(Ok(())) => answer.send(Ok(())),
-            // This may be the flush thread. Only the storage thread can ask why that one has given up.
+            // This callback may run on the flush thread. Only the storage thread can find out why the flush thread has
+            // failed, so pass the failure there.
             failed => {
                 let explain = move |files: &mut LogFiles| answer.send(Err(files.failure(failed.and_then(Result::err))));
                 _ = jobs.send(StorageJob::Do(Box::new(explain)));
@@ -130,7 +132,7 @@ fn work(files: &Mutex<LogFiles>, mut queue: UnboundedReceiver<StorageJob>) {
     }
 }
 
-/// Stands in for the thread in a simulation. A change reaches the files only when its played sync ends, so a crash loses
+/// Replaces the thread in a simulation. A change reaches the files only when its simulated sync ends, so a crash loses
 /// all unsynced changes.
 async fn play(played: &dyn Surroundings, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
     let mut jobs = Vec::new();
@@ -141,7 +143,7 @@ async fn play(played: &dyn Surroundings, files: Arc<Mutex<LogFiles>>, mut queue:
             match job {
                 StorageJob::Do(step) => step(&mut lock(&files)),
                 StorageJob::Write(committed, change, flushed) => {
-                    // The answer must not come from raft-log's own thread, which knows no played time.
+                    // The answer must not come from raft-log's own thread, which does not follow the simulated time.
                     let (reply, result) = std::sync::mpsc::channel();
                     lock(&files).write(committed, change, Flushed::new(move |result| _ = reply.send(result)));
                     if let Ok(Some(result)) = result.recv() {

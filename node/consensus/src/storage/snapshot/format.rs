@@ -1,4 +1,4 @@
-//! The bytes of a snapshot.
+//! The file format of a snapshot.
 //!
 //! ```text
 //!   snapshot = magic (8) | block header | block section … | block footer
@@ -6,9 +6,9 @@
 //!   body     = kind (1) | header or footer by the codec, or (length (u32) | part by the codec) …
 //! ```
 //!
-//! Every byte is under a checksum, and the number of its block with it: blocks that were damaged, lost, doubled or exchanged
-//! are all noticed, and so is an end too early or too late. Written and read piece by piece; no buffer holds more than a
-//! section and the part behind it.
+//! Each checksum also covers the number of its block. So the reader notices damaged, lost, duplicated and reordered
+//! blocks, and a file that is too short or too long. Snapshots are written and read piece by piece, and no buffer holds
+//! more than one section and one further part.
 
 use std::io::{self, Read, Write};
 
@@ -23,28 +23,28 @@ use crate::types::LogId;
 const MAGIC: [u8; 8] = *b"PANDOSN1";
 /// The last byte of the magic is the format's version, a digit.
 const MAGIC_VERSION: usize = MAGIC.len() - 1;
-/// Sections are closed at this size, in bytes; a part that is larger by itself makes a section of its own.
+/// The size of a full section, in bytes. A larger part gets a section of its own.
 pub const SECTION_BYTES: usize = 1 << 20;
-/// Most bytes of a block's body.
+/// The most bytes in the body of a block.
 const BLOCK_LIMIT: usize = SECTION_LIMIT + 64;
 const LENGTH_BYTES: usize = 4;
 const HEADER: u8 = 1;
 const SECTION: u8 = 2;
 const FOOTER: u8 = 3;
 
-/// What a snapshot says before the state.
+/// The header of a snapshot, which precedes the state in the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Header {
-    /// The last entry whose effects are in the state; `None` for the state before any entry.
+    /// The last entry that was applied to the state, or `None` if there was none.
     pub applied: Option<LogId>,
-    /// Who votes, as of that entry.
+    /// The members of the Raft group as of the last applied entry.
     pub membership: StoredMembership,
-    /// The version of the rules that the state is under.
+    /// The version of the rules that the state follows.
     pub rules: u32,
 }
 
 impl Header {
-    /// As openraft asks for it.
+    /// The metadata of the snapshot in openraft's form.
     pub fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
@@ -84,32 +84,31 @@ struct Footer {
     bytes: u64,
 }
 
-/// Where and why bytes are no snapshot.
+/// The place and the kind of the damage in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// Bytes from the beginning to the block in question.
+    /// The offset of the damaged block in the file, in bytes.
     pub offset: u64,
-    /// Which block that is.
+    /// The name of the damaged block, such as `header` or `section 2`.
     pub place: String,
-    /// What does not fit.
+    /// A description of the damage.
     pub what: String,
 }
 
 /// Why a snapshot could not be read.
 #[derive(Debug)]
 pub enum ReadError {
-    /// The bytes are not those of a snapshot.
+    /// The bytes are not a valid snapshot.
     Damaged(Damage),
-    /// They are those of a newer format; which, and which one is known.
+    /// The snapshot has a newer format. The text names that format and the newest known one.
     Newer(String),
-    /// The bytes could not be had.
+    /// Reading the input has failed.
     Io(io::Error),
 }
 
-/// Writes a whole snapshot; returns its size in bytes.
+/// Writes a whole snapshot, and returns its size in bytes.
 ///
-/// # Errors
-/// Those of `out`, and [`io::ErrorKind::FileTooLarge`] where one part exceeds [`SECTION_LIMIT`].
+/// The error is [`io::ErrorKind::FileTooLarge`] if a single part exceeds [`SECTION_LIMIT`].
 pub fn write(out: impl Write, header: &Header, parts: impl Iterator<Item = Part>) -> io::Result<u64> {
     let mut blocks = BlockWriter { out, number: 0, bytes: MAGIC.len() as u64 };
     blocks.out.write_all(&MAGIC)?;
@@ -123,7 +122,7 @@ pub fn write(out: impl Write, header: &Header, parts: impl Iterator<Item = Part>
 fn write_sections<W: Write>(blocks: &mut BlockWriter<W>, mut parts: impl Iterator<Item = Part>) -> io::Result<Footer> {
     let mut footer = Footer::default();
     let mut section = vec![SECTION];
-    // Not a loop: what stands behind many chains is much quicker where they call this.
+    // `parts` is a long chain of iterators, for which `try_for_each` is much faster than a `for` loop.
     parts.try_for_each(|part| -> io::Result<()> {
         let begins = section.len();
         section.extend_from_slice(&[0; LENGTH_BYTES]);
@@ -131,7 +130,7 @@ fn write_sections<W: Write>(blocks: &mut BlockWriter<W>, mut parts: impl Iterato
         let length = u32::try_from(length).map_err(too_large)?;
         section[begins..begins + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         footer.parts += 1;
-        // It begins the next section where it is too much for this one.
+        // If the new part makes this section too large, it begins the next section.
         if begins > 1 && section.len() > SECTION_BYTES {
             footer.add_section(&section[..begins]);
             blocks.write(&section[..begins])?;
@@ -190,11 +189,12 @@ fn too_large(error: impl std::error::Error + Send + Sync + 'static) -> io::Error
     io::Error::new(io::ErrorKind::FileTooLarge, error)
 }
 
-/// Reads a snapshot part by part. Only after it returned `Ok(None)` are the parts known to be all of them.
+/// Reads a snapshot part by part. The parts are known to be complete only after [`Self::next_part`] has returned
+/// `Ok(None)`.
 pub struct Reader<I> {
     input: I,
     number: u64,
-    /// Where the current block begins.
+    /// The offset at which the current block begins.
     offset: u64,
     read: u64,
     section: Vec<u8>,
@@ -204,10 +204,7 @@ pub struct Reader<I> {
 }
 
 impl<I: Read> Reader<I> {
-    /// Reads the header.
-    ///
-    /// # Errors
-    /// [`ReadError`].
+    /// Reads the header, and returns it with a reader for the parts.
     pub fn open(input: I) -> Result<(Header, Self), ReadError> {
         let mut reader = Self {
             input,
@@ -238,10 +235,9 @@ impl<I: Read> Reader<I> {
         Ok((header, reader))
     }
 
-    /// The next part; `None` once the footer agrees and nothing follows it.
+    /// Returns the next part. Returns `None` at the end, if the footer matches and no bytes follow it.
     ///
-    /// # Errors
-    /// [`ReadError`]. Nothing that came before may be used then.
+    /// After an error, the caller must discard all earlier parts.
     pub fn next_part(&mut self) -> Result<Option<Part>, ReadError> {
         while self.position == self.section.len() {
             if self.is_whole {

@@ -1,4 +1,4 @@
-//! Where snapshots are kept: one current one, and those that are being made.
+//! Stores the current snapshot, and the temporary files of snapshots that are being written or received.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
@@ -19,14 +19,14 @@ use crate::storage::error::StorageError;
 const CURRENT: &str = "snapshot";
 const UNFINISHED_PREFIX: &str = "snapshot-";
 const UNFINISHED_SUFFIX: &str = ".tmp";
-/// A snapshot goes to the disk in pieces of so many bytes: a file system may have the sync of the log wait for all that was written
-/// before it, whatever the file.
+/// A snapshot is synced after every this many bytes. Some file systems make a sync of the log wait for all earlier
+/// writes, even those to other files.
 const SYNC_EVERY: usize = 1 << 20;
-/// Most bytes of a snapshot that is received: far above what the bounds of a cluster's state allow, and below what fills a
-/// disk by mistake.
+/// The most bytes of a received snapshot. That is far more than the limits of a cluster's state allow, but it keeps a
+/// faulty sender from filling the disk.
 const RECEIVE_LIMIT: u64 = 16 << 30;
 
-/// Keeps the current snapshot. A handle: clones are the same store.
+/// A handle to the store that holds the current snapshot. Clones share the store.
 #[derive(Debug, Clone)]
 pub struct SnapshotStore {
     shared: Arc<Shared>,
@@ -43,32 +43,28 @@ struct Shared {
 }
 
 impl SnapshotStore {
-    /// The store in `folder`, which is made if it is missing. Removes what was left unfinished. The current snapshot is not
-    /// verified yet: [`Snapshot::read`] does.
-    ///
-    /// # Errors
-    /// [`StorageError::Damaged`] and [`StorageError::NewerFormat`] where the header of the current one is; [`StorageError::Io`].
+    /// Opens or creates the store in `folder`, and removes unfinished snapshots. This checks only the header of the
+    /// current snapshot. [`Snapshot::read`] verifies the rest.
     pub fn open(folder: &Path) -> Result<Self, StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
-        // First, so that a folder that this build cannot use stays as it is.
+        // Check the snapshot before removing anything, so that a folder that this build cannot use stays unchanged.
         let current = open_current(&folder.join(CURRENT))?;
         remove_unfinished(folder)?;
-        // The process before may have ended between the rename and this: what is forgotten of the log from now on must find the
-        // name after a power failure too.
+        // The previous process may have died between renaming a snapshot and syncing the folder. The rename must
+        // survive a power failure before any entries are purged from the log.
         folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
         let (folder, current) = (folder.to_owned(), Mutex::new(current));
         Ok(Self { shared: Arc::new(Shared { folder, current, adopting: Mutex::new(()), made: AtomicU64::new(0) }) })
     }
 
-    /// The current snapshot; `None` before the first.
+    /// The current snapshot, or `None` if there is none yet.
     pub fn current(&self) -> Option<Snapshot> {
         self.lock().clone()
     }
 
     /// Writes a snapshot of `cluster`, verifies it, and makes it the current one unless that is newer.
     ///
-    /// # Errors
-    /// [`StorageError`]; the current one stays as it is.
+    /// If the new snapshot cannot be written or verified, the current one stays.
     pub fn write(&self, header: &Header, cluster: &Cluster) -> Result<Snapshot, StorageError> {
         let mut unfinished = self.unfinished()?;
         let written = format::write(BufWriter::with_capacity(64 << 10, &mut unfinished), header, parts(cluster));
@@ -83,18 +79,14 @@ impl SnapshotStore {
     }
 
     /// Begins to receive a snapshot from another node.
-    ///
-    /// # Errors
-    /// [`StorageError::Io`].
     pub fn receive(&self) -> Result<SnapshotReceiver, StorageError> {
         Ok(SnapshotReceiver { unfinished: DropAside::new(self.unfinished()?), received: 0 })
     }
 
-    /// Makes `snapshot` the current one, durably, unless the current one is as new or newer. Does not verify it: what
-    /// [`SnapshotReceiver::finish`] or [`Self::write`] returned is verified.
+    /// Makes `snapshot` the current one and syncs that change, unless the current one is as new or newer. This does not
+    /// verify it again, because [`SnapshotReceiver::finish`] or [`Self::write`] has done so.
     ///
-    /// # Errors
-    /// [`StorageError::Io`]; then either is the current one, and both are whole.
+    /// After an error, the disk has either the old or the new snapshot, and that file is intact.
     pub fn adopt(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let _adopting = self.shared.adopting.lock().unwrap_or_else(PoisonError::into_inner);
         if self.current().is_some_and(|current| current.header().applied >= snapshot.header().applied) {
@@ -121,12 +113,12 @@ impl SnapshotStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Snapshot>> {
-        // Nothing panics between the changes under this lock.
+        // Poisoning can be ignored, because no code under this lock can panic halfway through a change.
         self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Takes the pieces of a snapshot from another node, in order. Dropped unfinished, it leaves nothing behind.
+/// Receives the pieces of a snapshot from another node, in order. Dropping it early removes the temporary file.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
     unfinished: DropAside<Unfinished>,
@@ -134,10 +126,7 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Takes the next piece. Blocks on the disk.
-    ///
-    /// # Errors
-    /// [`StorageError::BadTransfer`] beyond 16 GiB; [`StorageError::Io`].
+    /// Writes the next piece. This blocks on the disk, and fails if the snapshot exceeds 16 GiB.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
         self.received += chunk.len() as u64;
         if self.received > RECEIVE_LIMIT {
@@ -147,10 +136,7 @@ impl SnapshotReceiver {
         self.unfinished.write_all(chunk).map_err(StorageError::io("write", &self.unfinished.path))
     }
 
-    /// Verifies everything and makes it durable. The snapshot is not the current one yet: installing it does that.
-    ///
-    /// # Errors
-    /// [`StorageError::BadTransfer`] with the place; [`StorageError::Io`].
+    /// Syncs and verifies the received snapshot. It becomes the current one only when it is installed.
     pub fn finish(self) -> Result<Snapshot, StorageError> {
         let unverified = self.unfinished.into_inner().into_snapshot(Header::default())?;
         match unverified.verify() {
@@ -168,8 +154,10 @@ impl SnapshotReceiver {
 }
 
 impl Snapshot {
+    /// Sets the header of a new snapshot.
+    ///
     /// # Panics
-    /// Where a clone exists already: a snapshot never changes once it is handed out.
+    /// Panics if a clone exists already, because a shared snapshot must never change.
     fn with_header(mut self, header: Header) -> Self {
         Arc::get_mut(&mut self.content).expect("no clone exists yet").header = header;
         self
@@ -183,7 +171,7 @@ struct Unfinished {
     path: PathBuf,
     /// Whether the file belongs to a [`Snapshot`] now.
     is_handed_over: bool,
-    /// Bytes since the last sync.
+    /// The bytes that were written since the last sync.
     unsynced: usize,
 }
 
@@ -218,7 +206,7 @@ impl Write for Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if !self.is_handed_over {
-            // If it cannot be removed, the next start does it.
+            // If the file cannot be removed now, the next start removes it.
             let _ = fs::remove_file(&self.path);
         }
     }

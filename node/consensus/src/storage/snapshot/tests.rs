@@ -64,7 +64,7 @@ fn one_that_was_replaced_stays_readable() {
     assert_eq!(first.read().unwrap(), (header(8), cluster(4)));
 }
 
-/// Every single-bit flip, every cut and every surplus byte of a snapshot, with the offset that it begins at.
+/// Every copy of a snapshot with one flipped bit, with a cut end or with a surplus byte. Each comes with a description.
 fn spoiled(good: &[u8]) -> impl Iterator<Item = (String, Vec<u8>)> + '_ {
     let flips = (0..good.len() * 8).map(|at| {
         let mut bad = good.to_vec();
@@ -166,7 +166,7 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
     let good = fs::read(file(folder.path())).unwrap();
     fs::write(folder.path().join("snapshot-3.tmp"), "half").unwrap();
     let magic = [&b"PANDOSN2"[..], &good[8..]].concat();
-    // The header's block, with a body that the next version of the codec wrote: both checksums fit.
+    // Build a header block that claims the next version of the codec, with valid checksums.
     let length = usize::from(good[8]);
     let mut body = good[16..16 + length].to_vec();
     body[1] = pando_protocol::codec::EXTENDED_VERSION + 1;
