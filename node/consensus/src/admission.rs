@@ -51,8 +51,8 @@ impl<'a> Admission<'a> {
         let fits = match write.change.operation() {
             Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
             // The cluster is empty, so its current use says nothing about what it can hold.
-            _ if replaces_state => growth <= capacity.planned + ALWAYS,
-            _ => holds + added <= capacity.now + ALWAYS,
+            _ if replaces_state => growth <= capacity.planned + ALWAYS_ADMITTED_BYTES,
+            _ => holds + added <= capacity.now + ALWAYS_ADMITTED_BYTES,
         };
         let id = (write.client, write.sequence);
         if fits {
@@ -91,7 +91,7 @@ pub fn is_memory_short(cluster: &Cluster, capacities: &Capacities) -> bool {
 }
 
 fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
-    weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS
+    weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS_ADMITTED_BYTES
 }
 
 /// The bytes that a change adds to the state. The result is 0 if the rules will refuse the change anyway, because their
@@ -186,7 +186,7 @@ fn count_members(supervisor: &SupervisorSpec, with_spawned: bool) -> u64 {
 
 /// The bytes of messages that the cluster accepts even if memory is short, so that work continues. Trees may exceed the
 /// capacity by the same amount, so that an operator can add workers to a full cluster.
-const ALWAYS: u64 = 2 << 20;
+const ALWAYS_ADMITTED_BYTES: u64 = 2 << 20;
 /// The bytes by which a spec may always grow. A small edit may be exactly the change that ends a memory shortage.
 const SMALL_EDIT: u64 = 4 << 10;
 /// The bytes that a message header takes in memory, in addition to its text.

@@ -103,7 +103,7 @@ pub struct Proposal {
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
     /// The proposal's share of a byte budget of the [`MailLane`]. It is released when the proposal is answered or
     /// dropped.
-    pub room: Option<OwnedSemaphorePermit>,
+    pub permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Proposal {
@@ -113,7 +113,7 @@ impl Proposal {
         // The proposer refuses a command that cannot be encoded as too large.
         let bytes = pando_protocol::codec::encoded_length(&command).unwrap_or(usize::MAX);
         let (reply, outcome) = oneshot::channel();
-        (Self { command, bytes, round, reply, room: None }, outcome)
+        (Self { command, bytes, round, reply, permit: None }, outcome)
     }
 
     /// Whether the command sends messages to a mailbox. The proposer writes such commands after all others.
@@ -138,55 +138,60 @@ impl Proposal {
 #[derive(Debug, Clone)]
 pub struct MailLane {
     sender: mpsc::Sender<Proposal>,
-    room: Arc<Semaphore>,
-    settled_room: Arc<Semaphore>,
-    change_room: Arc<Semaphore>,
+    message_budget: Arc<Semaphore>,
+    settlement_budget: Arc<Semaphore>,
+    write_budget: Arc<Semaphore>,
 }
 
 impl MailLane {
     /// Creates the queue and its receiver.
     pub(crate) fn new() -> (Self, mpsc::Receiver<Proposal>) {
         let (sender, receiver) = mpsc::channel(PROPOSALS_WAITING);
-        let (room, settled_room) = (Arc::new(Semaphore::new(MAIL_ROOM)), Arc::new(Semaphore::new(SETTLED_ROOM)));
-        (Self { sender, room, settled_room, change_room: Arc::new(Semaphore::new(CHANGE_ROOM)) }, receiver)
+        let message_budget = Arc::new(Semaphore::new(MESSAGE_BUDGET_KIB));
+        let settlement_budget = Arc::new(Semaphore::new(SETTLEMENT_BUDGET_KIB));
+        let write_budget = Arc::new(Semaphore::new(WRITE_BUDGET_KIB));
+        (Self { sender, message_budget, settlement_budget, write_budget }, receiver)
     }
 
     /// The bytes of the messages and settlements that are in flight. Each proposal is rounded up to whole KiB.
     fn bytes(&self) -> u64 {
-        let taken = (MAIL_ROOM + SETTLED_ROOM)
-            .saturating_sub(self.room.available_permits() + self.settled_room.available_permits());
-        taken as u64 * MAIL_PIECE
+        let taken = (MESSAGE_BUDGET_KIB + SETTLEMENT_BUDGET_KIB)
+            .saturating_sub(self.message_budget.available_permits() + self.settlement_budget.available_permits());
+        taken as u64 * PERMIT_BYTES
     }
 
     /// Queues a proposal with `bytes` of messages, once the budget for messages allows it.
     pub async fn send(&self, mut proposal: Proposal, bytes: u64) {
-        proposal.room = room_in(&self.room, bytes, MAIL_ROOM).await;
+        proposal.permit = reserve(&self.message_budget, bytes, MESSAGE_BUDGET_KIB).await;
         _ = self.sender.send(proposal).await;
     }
 
     /// Reserves `bytes` of the budget for settlements, and waits if that is used up.
-    pub fn settled_room(&self, bytes: u64) -> impl Future<Output = Option<OwnedSemaphorePermit>> + Send + use<> {
-        let room = self.settled_room.clone();
-        async move { room_in(&room, bytes, SETTLED_ROOM).await }
+    pub fn reserve_for_settlements(
+        &self,
+        bytes: u64,
+    ) -> impl Future<Output = Option<OwnedSemaphorePermit>> + Send + use<> {
+        let budget = self.settlement_budget.clone();
+        async move { reserve(&budget, bytes, SETTLEMENT_BUDGET_KIB).await }
     }
 }
 
 /// Reserves `bytes` of a budget that has `most` permits. A larger request takes the whole budget.
-async fn room_in(room: &Arc<Semaphore>, bytes: u64, most: usize) -> Option<OwnedSemaphorePermit> {
-    let pieces = usize::try_from(bytes.div_ceil(MAIL_PIECE)).unwrap_or(most).clamp(1, most);
+async fn reserve(budget: &Arc<Semaphore>, bytes: u64, most: usize) -> Option<OwnedSemaphorePermit> {
+    let permits = usize::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(most).clamp(1, most);
     // The semaphore is never closed, so this cannot fail.
-    room.clone().acquire_many_owned(u32::try_from(pieces).unwrap_or(u32::MAX)).await.ok()
+    budget.clone().acquire_many_owned(u32::try_from(permits).unwrap_or(u32::MAX)).await.ok()
 }
 
 /// The bytes that one permit of a budget stands for.
-const MAIL_PIECE: u64 = 1 << 10;
+const PERMIT_BYTES: u64 = 1 << 10;
 /// The budget for new messages, in KiB. These 5 MiB are more than fit into one log entry.
-const MAIL_ROOM: usize = 5 << 10;
+const MESSAGE_BUDGET_KIB: usize = 5 << 10;
 /// The budget for settlements, in KiB. These 3 MiB hold three of the largest batches that a runner sends.
-const SETTLED_ROOM: usize = 3 << 10;
+const SETTLEMENT_BUDGET_KIB: usize = 3 << 10;
 /// The budget for all other writes of clients, in KiB. Further writes wait in their callers. There they count against
 /// the memory limit, and they are dropped if the caller gives up.
-const CHANGE_ROOM: usize = 8 << 10;
+const WRITE_BUDGET_KIB: usize = 8 << 10;
 
 /// A request for a proof that this node still leads.
 #[derive(Debug)]
@@ -204,8 +209,8 @@ pub struct IsFollowed(Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl IsFollowed {
     /// Creates a check that calls this function.
-    pub fn by(look: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Arc::new(look))
+    pub fn by(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(check))
     }
 }
 
@@ -436,15 +441,15 @@ impl Control {
         self.leadership.borrow().votes
     }
 
-    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `room` is
+    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `permit` is
     /// the share of a byte budget that the caller has reserved for the command.
     pub async fn submit(
         &self,
         command: Command,
-        room: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         let (proposal, outcome) = Proposal::new(command, None);
-        _ = self.proposals.send(Proposal { room, ..proposal }).await;
+        _ = self.proposals.send(Proposal { permit, ..proposal }).await;
         outcome
     }
 
@@ -475,7 +480,7 @@ impl Control {
         let mail = mail_bytes(&command);
         let (mut proposal, outcome) = Proposal::new(command, round);
         if mail.is_none() && matches!(proposal.command, Command::Write(_)) {
-            proposal.room = room_in(&self.mail.change_room, proposal.bytes as u64, CHANGE_ROOM).await;
+            proposal.permit = reserve(&self.mail.write_budget, proposal.bytes as u64, WRITE_BUDGET_KIB).await;
         }
         // If the proposer has ended, the reply channel is dropped, and the receiver reports that.
         match mail {
@@ -487,11 +492,12 @@ impl Control {
 
     /// Proves that this node still leads, and returns whether that succeeded. See [`Urgency`] for the kinds of proof.
     pub async fn prove(&self, urgency: Urgency) -> bool {
-        (urgency == Urgency::OfLate && (self.is_followed.0)()) || self.ask_proof(urgency).await.await.unwrap_or(false)
+        (urgency == Urgency::OfLate && (self.is_followed.0)())
+            || self.request_proof(urgency).await.await.unwrap_or(false)
     }
 
     /// Requests a proof of leadership, and returns the receiver of the result. A closed channel means "not proven".
-    pub async fn ask_proof(&self, urgency: Urgency) -> oneshot::Receiver<bool> {
+    pub async fn request_proof(&self, urgency: Urgency) -> oneshot::Receiver<bool> {
         let (reply, proven) = oneshot::channel();
         _ = self.proofs.send(ProofRequest { urgency, reply }).await;
         proven

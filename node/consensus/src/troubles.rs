@@ -127,9 +127,9 @@ impl Troubles {
             for (_, node) in before.keys().filter(|key| !now.contains_key(key)) {
                 tracing::info!(trouble = kind.as_str(), %node, "this node no longer sees the trouble");
             }
-            let is_news = !before.keys().eq(now.keys());
+            let has_changed = !before.keys().eq(now.keys());
             found.extend(now);
-            is_news
+            has_changed
         });
     }
 

@@ -76,8 +76,8 @@ impl Directory {
     /// Stores a list of members from the leader. A repeated or older list changes nothing.
     pub fn learn(&self, members: Members) {
         self.known.send_if_modified(|known| {
-            let is_news = members.index > known.members.index || !known.is_told;
-            if members.index >= known.members.index && is_news {
+            let is_newer = members.index > known.members.index || !known.is_told;
+            if members.index >= known.members.index && is_newer {
                 *known = KnownMembers { members, is_told: true };
                 return true;
             }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_word_of_a_leader_replaces_the_configuration_and_learners_are_no_voters() {
+    fn the_newest_list_of_a_leader_replaces_the_configuration_and_learners_are_no_voters() {
         let directory = Directory::new(configured());
         assert_eq!(names(&directory), ["n1"]);
         directory.learn(members(9, &[("n2", 2, true), ("n3", 3, false)]));

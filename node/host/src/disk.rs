@@ -28,7 +28,7 @@ const PROBE_FILE: &str = ".probe";
 pub struct Disk {
     folder: Arc<Path>,
     delays: Delays,
-    room: Arc<Mutex<Option<DiskSpace>>>,
+    space: Arc<Mutex<Option<DiskSpace>>>,
 }
 
 /// The free and total space of a disk.
@@ -43,7 +43,7 @@ pub struct DiskSpace {
 impl Disk {
     /// The disk of this folder, with no measurements yet.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into().into(), delays: Delays::default(), room: Arc::default() }
+        Self { folder: folder.into().into(), delays: Delays::default(), space: Arc::default() }
     }
 
     /// The data folder.
@@ -64,7 +64,7 @@ impl Disk {
 
     /// The space on the disk at the last probe. It is `None` if the kernel did not report it.
     pub fn room(&self) -> Option<DiskSpace> {
-        *self.room.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Begins to time one small file operation for [`Self::delay`]. It ends when the result is dropped.
@@ -94,8 +94,8 @@ impl Disk {
     pub async fn watch(self) {
         loop {
             let folder = self.folder.clone();
-            let room = self.run(move || probe(&folder)).await;
-            *self.room.lock().unwrap_or_else(PoisonError::into_inner) = room;
+            let space = self.run(move || probe(&folder)).await;
+            *self.space.lock().unwrap_or_else(PoisonError::into_inner) = space;
             tokio::time::sleep(PROBE_EVERY).await;
         }
     }
@@ -104,7 +104,7 @@ impl Disk {
 #[expect(clippy::disallowed_methods, reason = "runs on the disk threads")]
 fn probe(folder: &Path) -> Option<DiskSpace> {
     _ = std::fs::remove_file(folder.join(PROBE_FILE));
-    let told = rustix::fs::statvfs(folder).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(told.f_frsize);
-    Some(DiskSpace { free: bytes(told.f_bavail), size: bytes(told.f_blocks) })
+    let stats = rustix::fs::statvfs(folder).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Some(DiskSpace { free: bytes(stats.f_bavail), size: bytes(stats.f_blocks) })
 }

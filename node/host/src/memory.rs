@@ -19,10 +19,10 @@ pub use self::limits::MemoryReading;
 
 /// The memory of this process. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Memory(Arc<Accounts>);
+pub struct Memory(Arc<MemoryState>);
 
 #[derive(Debug)]
-struct Accounts {
+struct MemoryState {
     flag: Option<u64>,
     last: Mutex<(Instant, MemoryReading)>,
     /// Bytes that are reserved, for each [`Share`].
@@ -54,12 +54,12 @@ impl Memory {
     /// Reads the memory limits of this process. `flag` is the value of `--memory-limit` in bytes.
     pub fn new(flag: Option<u64>) -> Self {
         let last = Mutex::new((Instant::now(), limits::read(flag)));
-        Self(Arc::new(Accounts { flag, last, reserved: Default::default() }))
+        Self(Arc::new(MemoryState { flag, last, reserved: Default::default() }))
     }
 
     /// A recent reading of the memory limit and the usage. Limits may change while the node runs.
     pub fn reading(&self) -> MemoryReading {
-        self.reading_within(FRESH)
+        self.reading_within(READING_MAX_AGE)
     }
 
     fn reading_within(&self, age: Duration) -> MemoryReading {
@@ -80,7 +80,8 @@ impl Memory {
     pub fn reserve(&self, share: Share, bytes: u64) -> Option<Reserved> {
         let before = self.0.reserved[share as usize].fetch_add(bytes, Ordering::Relaxed);
         let reserved = Reserved { memory: self.clone(), share, bytes };
-        let fits = before == 0 || before + bytes <= (self.reading_within(RECENT).usable / SHARES).max(LEAST_SHARE);
+        let fits =
+            before == 0 || before + bytes <= (self.reading_within(LIMIT_MAX_AGE).usable / SHARES).max(LEAST_SHARE);
         fits.then_some(reserved)
     }
 }
@@ -96,9 +97,9 @@ const SHARES: u64 = 16;
 /// The smallest size of a share, in bytes.
 const LEAST_SHARE: u64 = 4 << 20;
 /// The longest time for which a reading is reused. Incoming messages can fill about 10 MB in this time.
-const FRESH: Duration = Duration::from_millis(50);
+const READING_MAX_AGE: Duration = Duration::from_millis(50);
 /// The longest time for which a reservation reuses a reading. Shares depend only on the limit, which rarely changes.
-const RECENT: Duration = Duration::from_secs(1);
+const LIMIT_MAX_AGE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 use super::Raft;
 use super::fatal::reason;
-use super::neighbours::introduce;
+use super::introductions::introduce;
 use super::service::Evidence;
 use super::types::{RaftId, Types, Voter};
 use super::wire::Introduction;
@@ -85,11 +85,16 @@ pub enum Decision {
 }
 
 /// The answer of a voter, or the reason why there is none.
-pub type Said = Result<Introduction, String>;
+pub type IntroductionResult = Result<Introduction, String>;
 
-/// Decides whether to create the cluster. `said` has one entry for each configured voter, including `own`. `exists` is
+/// Decides whether to create the cluster. `answers` has one entry for each configured voter, including `own`. `exists` is
 /// true if a sign of an existing cluster has arrived.
-pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName, Said>, exists: bool) -> Decision {
+pub fn decide(
+    own: &NodeName,
+    configured: &Configured,
+    answers: &BTreeMap<NodeName, IntroductionResult>,
+    exists: bool,
+) -> Decision {
     if exists {
         let why = "the cluster exists, and this node has none of its data: waiting for the leader to replace or add it. \
                    To create a new cluster, stop all old nodes and start the voters with empty data folders";
@@ -97,7 +102,7 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
     }
     let mut members = BTreeMap::new();
     for (name, address) in configured {
-        let introduction = match said.get(name) {
+        let introduction = match answers.get(name) {
             Some(Ok(introduction)) => introduction,
             Some(Err(why)) => return Decision::Wait(format!("voter {name} does not answer: {why}")),
             None => return Decision::Wait(format!("voter {name} was not asked yet")),
@@ -118,7 +123,7 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
         }
     }
     match configured.keys().next() {
-        Some(_) if !FOUNDERS.contains(&configured.len()) => Decision::Refuse,
+        Some(_) if !INITIAL_VOTER_COUNTS.contains(&configured.len()) => Decision::Refuse,
         Some(first) if first == own => Decision::Initialise(members),
         Some(first) => Decision::Wait(format!("voter {first} will initialise the cluster")),
         None => Decision::Wait("no voters are configured".to_owned()),
@@ -147,16 +152,16 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Res
         let names = configured.keys().map(ToString::to_string).collect();
         return Err(BootstrapError::NotAVoter(own.clone(), names));
     }
-    if !is_initialised && !FOUNDERS.contains(&configured.len()) {
+    if !is_initialised && !INITIAL_VOTER_COUNTS.contains(&configured.len()) {
         warn!("{}. This node can only join a cluster that exists", BootstrapError::VoterCount(configured.len()));
     }
-    let mut told = String::new();
+    let mut last_logged = String::new();
     let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
         // The version of the rules plays no part in this decision.
         let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
-        let said = ask(peers, configured, introduction).await;
-        match decide(own, configured, &said, evidence.is_there()) {
+        let answers = ask(peers, configured, introduction).await;
+        match decide(own, configured, &answers, evidence.cluster_exists()) {
             Decision::Initialise(_) if listens_until.is_some_and(|until| Instant::now() < until) => {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -166,9 +171,9 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Res
                 return Err(BootstrapError::VoterCount(configured.len()));
             }
             Decision::Wait(why) => {
-                if why != told {
+                if why != last_logged {
                     info!(why, "the cluster does not exist yet");
-                    told = why;
+                    last_logged = why;
                 }
                 tokio::time::sleep(PAUSE).await;
             }
@@ -177,13 +182,13 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Res
     until_committed(raft).await
 }
 
-async fn ask(peers: &Peers, configured: &Configured, own: Introduction) -> BTreeMap<NodeName, Said> {
+async fn ask(peers: &Peers, configured: &Configured, own: Introduction) -> BTreeMap<NodeName, IntroductionResult> {
     let asked = configured.iter().filter(|(name, _)| **name != own.name).map(|(name, address)| async move {
         (name.clone(), introduce(peers, name, address).await.map_err(|error| error.to_string()))
     });
-    let mut said: BTreeMap<NodeName, Said> = join_all(asked).await.into_iter().collect();
-    said.insert(own.name.clone(), Ok(own));
-    said
+    let mut answers: BTreeMap<NodeName, IntroductionResult> = join_all(asked).await.into_iter().collect();
+    answers.insert(own.name.clone(), Ok(own));
+    answers
 }
 
 async fn initialise(raft: &Raft, members: BTreeMap<RaftId, Voter>) -> Result<(), BootstrapError> {
@@ -215,7 +220,7 @@ async fn until_committed(raft: &Raft) -> Result<(), BootstrapError> {
 
 /// The numbers of voters with which a cluster can be created. They are odd, because an even number tolerates no more
 /// failures than the odd number below it.
-const FOUNDERS: [usize; 4] = [1, 3, 5, 7];
+const INITIAL_VOTER_COUNTS: [usize; 4] = [1, 3, 5, 7];
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -231,14 +236,14 @@ mod tests {
         names.iter().map(|name| (name.parse().unwrap(), format!("{name}:7070"))).collect()
     }
 
-    fn empty(name: &str, raft_id: RaftId) -> (NodeName, Said) {
+    fn empty(name: &str, raft_id: RaftId) -> (NodeName, IntroductionResult) {
         let name: NodeName = name.parse().unwrap();
         (name.clone(), Ok(Introduction { name, raft_id, initialised: false, rules: 1 }))
     }
 
-    fn waits(own: &str, said: Vec<(NodeName, Said)>, because: &str) {
-        let said = said.into_iter().collect();
-        match decide(&own.parse().unwrap(), &configured(&["n1", "n2", "n3"]), &said, false) {
+    fn waits(own: &str, answers: Vec<(NodeName, IntroductionResult)>, because: &str) {
+        let answers = answers.into_iter().collect();
+        match decide(&own.parse().unwrap(), &configured(&["n1", "n2", "n3"]), &answers, false) {
             Decision::Wait(why) => assert!(why.contains(because), "{why}"),
             other => panic!("{other:?}"),
         }
@@ -248,8 +253,8 @@ mod tests {
     fn only_the_first_by_name_initialises_and_with_everybody() {
         let all = || vec![empty("n1", 30), empty("n2", 10), empty("n3", 20)];
         waits("n2", all(), "n1 will initialise");
-        let said = all().into_iter().collect();
-        let decision = decide(&"n1".parse().unwrap(), &configured(&["n1", "n2", "n3"]), &said, false);
+        let answers = all().into_iter().collect();
+        let decision = decide(&"n1".parse().unwrap(), &configured(&["n1", "n2", "n3"]), &answers, false);
         let Decision::Initialise(members) = decision else { panic!("{decision:?}") };
         let named: Vec<_> = members.iter().map(|(id, voter)| (*id, voter.address.as_str())).collect();
         assert_eq!(named, [(10, "n2:7070"), (20, "n3:7070"), (30, "n1:7070")]);

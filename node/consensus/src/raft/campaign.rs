@@ -38,7 +38,7 @@ pub async fn watch_leader(raft: Raft, credentials: Credentials, election: Durati
         let still = Followed::from_metrics(&metrics.borrow_watched(), own);
         if still.is_some_and(|still| still.vote == closed.vote) {
             take_over(&raft, closed, own).await;
-            insist(&raft, election, &under_way).await;
+            campaign_again(&raft, election, &under_way).await;
         }
     }
 }
@@ -112,7 +112,7 @@ async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
 /// The first candidate may lack the dead leader's last entry. It then loses, but it has voted for itself, and the next
 /// candidate may need that vote in this term. These further campaigns begin with a pre-vote, so they cannot depose a
 /// leader that was elected meanwhile.
-async fn insist(raft: &Raft, election: Duration, under_way: &Election) {
+async fn campaign_again(raft: &Raft, election: Duration, under_way: &Election) {
     for _ in 0..2 {
         // Wait half a spacing, to campaign between the turns of the other voters.
         tokio::time::sleep(spacing(election) / 2).await;

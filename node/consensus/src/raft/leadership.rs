@@ -19,7 +19,7 @@ use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Ur
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
 /// The most requests that one proof of leadership answers.
-const QUESTIONS: usize = 4_096;
+const REQUESTS_PER_PROOF: usize = 4_096;
 /// A membership change is given up if no entry is committed for this long, so that its caller gets an answer.
 const LONGEST_STALL: Duration = Duration::from_secs(30);
 
@@ -27,14 +27,14 @@ const LONGEST_STALL: Duration = Duration::from_secs(30);
 /// `silence`, it names no leader, because another voter may lead by then.
 ///
 /// `known` is the newest list of members that the cluster has sent. A voter that was removed while it was away learns
-/// that from this list and not from its log, and stops campaigning. `founds` says whether this node counts as a voter
+/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts as a voter
 /// before the first membership exists.
 ///
 /// This returns only if Raft's core or the state machine has stopped. The error gives the reason, and the process must
 /// then exit.
 pub async fn follow(
     raft: Raft,
-    founds: bool,
+    is_founding_voter: bool,
     mut known: watch::Receiver<KnownMembers>,
     mut published: watch::Receiver<Published>,
     leadership: watch::Sender<Leadership>,
@@ -45,7 +45,7 @@ pub async fn follow(
     // every entry and heartbeat.
     let mut server_metrics = raft.server_metrics();
     let mut metrics = raft.metrics();
-    let mut own_term = OwnTerm::default();
+    let mut leader_term = LeaderTerm::default();
     loop {
         if let Err(fatal) = &metrics.borrow_watched().running_state {
             return Err(reason(fatal));
@@ -53,9 +53,10 @@ pub async fn follow(
         // Each value is marked as seen when it is read, so a later change causes another pass of the loop.
         let seen = server_metrics.borrow_and_update().clone();
         let before = leadership.borrow().clone();
-        let votes = votes(&seen, founds, &known.borrow_and_update());
-        let now = read(&raft, &seen, &published.borrow_and_update(), &before, &mut own_term, silence);
-        let named_until = own_term.followed.filter(|_| now.leader.is_some()).map(|followed| followed + silence);
+        let votes = votes(&seen, is_founding_voter, &known.borrow_and_update());
+        let now = read(&raft, &seen, &published.borrow_and_update(), &before, &mut leader_term, silence);
+        let named_until =
+            leader_term.quorum_acked.filter(|_| now.leader.is_some()).map(|quorum_acked| quorum_acked + silence);
         let now = Leadership { votes, ..now };
         debug_assert!(now.term >= before.term, "the term went back");
         if now != before {
@@ -63,7 +64,7 @@ pub async fn follow(
             raft.runtime_config().elect(now.votes);
             leadership.send_replace(now);
         }
-        let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), own_term.ready != own_term.id);
+        let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), leader_term.ready != leader_term.id);
         let silence_begins = until(named_until);
         tokio::select! {
             biased;
@@ -88,16 +89,16 @@ fn why_ended(raft: &Raft, otherwise: &str) -> String {
 
 /// What this node knows about the term in which it leads.
 #[derive(Default)]
-struct OwnTerm {
+struct LeaderTerm {
     /// The term, or `None` if this node does not lead.
     id: Option<CommittedLeaderId>,
     /// The term in which this node leads, once its first entry is applied.
     ready: Option<CommittedLeaderId>,
     /// When a majority last answered. It is `None` for a single voter, which cannot lose its majority.
-    followed: Option<Instant>,
+    quorum_acked: Option<Instant>,
 }
 
-fn votes(server_metrics: &RaftServerMetrics<Types>, founds: bool, known: &KnownMembers) -> bool {
+fn votes(server_metrics: &RaftServerMetrics<Types>, is_founding_voter: bool, known: &KnownMembers) -> bool {
     let own = server_metrics.id;
     let index = server_metrics.membership_config.log_id().as_ref().map(|id| id.index);
     if known.denies(own, index) {
@@ -106,7 +107,7 @@ fn votes(server_metrics: &RaftServerMetrics<Types>, founds: bool, known: &KnownM
     // The cluster may have announced that this node votes before the entry of that membership has arrived.
     let is_told = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
     match index {
-        None => founds,
+        None => is_founding_voter,
         Some(_) => is_told || server_metrics.membership_config.membership().voter_ids().any(|id| id == own),
     }
 }
@@ -116,7 +117,7 @@ fn read(
     server_metrics: &RaftServerMetrics<Types>,
     published: &Published,
     before: &Leadership,
-    own_term: &mut OwnTerm,
+    leader_term: &mut LeaderTerm,
     silence: Duration,
 ) -> Leadership {
     let membership = server_metrics.membership_config.membership();
@@ -127,29 +128,29 @@ fn read(
     let mut round = before.round;
     let leads = match own_leadership(server_metrics) {
         None => {
-            *own_term = OwnTerm::default();
+            *leader_term = LeaderTerm::default();
             false
         }
         // Once an entry of this term is applied, so are all entries of earlier terms.
         Some(id) => {
-            if own_term.id != Some(id) {
-                *own_term = OwnTerm { id: Some(id), ready: None, followed: None };
+            if leader_term.id != Some(id) {
+                *leader_term = LeaderTerm { id: Some(id), ready: None, quorum_acked: None };
             }
             let applied_own = published.applied.is_some_and(|applied| applied.leader_id == id);
-            if applied_own && own_term.ready != Some(id) {
-                own_term.ready = Some(id);
+            if applied_own && leader_term.ready != Some(id) {
+                leader_term.ready = Some(id);
                 round += 1;
             }
             // Until the first heartbeat is answered, the election counts as the majority's answer.
-            let followed = raft.metrics().borrow_watched().last_quorum_acked;
-            let followed = followed.map(|followed| moment(*followed));
-            let followed = followed.or(own_term.followed).unwrap_or_else(Instant::now);
+            let quorum_acked = raft.metrics().borrow_watched().last_quorum_acked;
+            let quorum_acked = quorum_acked.map(|quorum_acked| moment(*quorum_acked));
+            let quorum_acked = quorum_acked.or(leader_term.quorum_acked).unwrap_or_else(Instant::now);
             let is_alone = membership.voter_ids().all(|voter| voter == server_metrics.id);
-            own_term.followed = Some(followed).filter(|_| !is_alone);
-            own_term.ready == Some(id)
+            leader_term.quorum_acked = Some(quorum_acked).filter(|_| !is_alone);
+            leader_term.ready == Some(id)
         }
     };
-    let lost_since = own_term.followed.filter(|followed| followed.elapsed() >= silence);
+    let lost_since = leader_term.quorum_acked.filter(|quorum_acked| quorum_acked.elapsed() >= silence);
     leader = leader.filter(|_| lost_since.is_none());
     let without_since = match (&leader, before.without_since.or(lost_since)) {
         (Some(_), _) => None,
@@ -186,13 +187,13 @@ fn report(before: &Leadership, now: &Leadership) {
 
 /// Answers requests for a proof of leadership. One proof serves all requests of the same kind that wait when it begins.
 /// Each proof runs in a task of its own, because it may take a while.
-pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limit: Duration) {
+pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit: Duration) {
     let mut waiting = Vec::new();
-    while questions.recv_many(&mut waiting, QUESTIONS).await > 0 {
+    while requests.recv_many(&mut waiting, REQUESTS_PER_PROOF).await > 0 {
         let [regular, prompt] = [Urgency::Regular, Urgency::Prompt]
-            .map(|urgency| (urgency, waiting.extract_if(.., |question| question.urgency == urgency).collect()));
-        for (urgency, questions) in [regular, prompt, (Urgency::Now, std::mem::take(&mut waiting))] {
-            if questions.is_empty() {
+            .map(|urgency| (urgency, waiting.extract_if(.., |request| request.urgency == urgency).collect()));
+        for (urgency, requests) in [regular, prompt, (Urgency::Now, std::mem::take(&mut waiting))] {
+            if requests.is_empty() {
                 continue;
             }
             // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
@@ -200,22 +201,22 @@ pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limi
             drop(tokio::spawn(async move {
                 // Openraft's wait for the entries to be applied has no time limit of its own.
                 let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
-                for question in questions {
-                    _ = question.reply.send(proven);
+                for request in requests {
+                    _ = request.reply.send(proven);
                 }
             }));
         }
     }
 }
 
-/// Returns a check of whether this node leads and a majority has answered it within `of_late`. Any thread can call the
+/// Returns a check of whether this node leads and a majority has answered it within `within`. Any thread can call the
 /// check.
-pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
+pub fn is_followed(raft: &Raft, within: Duration) -> IsFollowed {
     let metrics = raft.metrics();
     IsFollowed::by(move || {
         let metrics = metrics.borrow_watched();
-        let followed = metrics.last_quorum_acked.map(|followed| moment(*followed));
-        metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
+        let quorum_acked = metrics.last_quorum_acked.map(|quorum_acked| moment(*quorum_acked));
+        metrics.state.is_leader() && quorum_acked.is_some_and(|quorum_acked| quorum_acked.elapsed() < within)
     })
 }
 
@@ -223,18 +224,18 @@ pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
 ///
 /// This gives up if no majority has answered for `silence`, or if nothing was committed for [`LONGEST_STALL`]. The
 /// error is the time that it has waited.
-pub(super) async fn while_followed<T>(
+pub(super) async fn while_quorum_answers<T>(
     raft: &Raft,
     silence: Duration,
     writing: impl Future<Output = T>,
 ) -> Result<T, Duration> {
-    let committed_if_followed = || {
+    let committed_with_quorum = || {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_followed = metrics.last_quorum_acked.is_some_and(|at| moment(*at).elapsed() < silence * 3 / 4);
-        is_followed.then(|| metrics.local_committed.map_or(0, |id| id.index))
+        let has_quorum = metrics.last_quorum_acked.is_some_and(|at| moment(*at).elapsed() < silence * 3 / 4);
+        has_quorum.then(|| metrics.local_committed.map_or(0, |id| id.index))
     };
-    while_moving(committed_if_followed, silence, writing).await
+    while_moving(committed_with_quorum, silence, writing).await
 }
 
 /// Runs `work`, but gives up if `position` returns `None` or stays the same for [`LONGEST_STALL`]. It checks once in

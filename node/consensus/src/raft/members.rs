@@ -15,7 +15,7 @@
 //!
 //! The pure functions in `decisions` choose each step.
 
-mod judging;
+mod decisions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,9 +33,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use self::judging::{MembershipView, Step, VoterReplacement, judge, replacement};
+use self::decisions::{MembershipView, Step, VoterReplacement, next_step, replacement};
 use super::bootstrap::Configured;
-use super::neighbours::{introduce, meet, probe, question};
+use super::introductions::{introduce, introduce_new_member, probe, send_request};
 use super::types::{LogId, RaftId, Types, Voter};
 use super::wire::{Introduction, Request};
 use super::{Raft, questions};
@@ -65,8 +65,8 @@ type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteEr
 impl MembershipTask {
     /// Runs until the channel of requests closes.
     pub async fn run(mut self) {
-        let mut look_at = Instant::now();
-        let mut strangers = BTreeMap::new();
+        let mut next_check = Instant::now();
+        let mut first_seen = BTreeMap::new();
         let mut moves = TriedMoves::new();
         loop {
             let request = tokio::select! {
@@ -75,9 +75,9 @@ impl MembershipTask {
                     Some(request) => request,
                     None => return,
                 },
-                () = tokio::time::sleep_until(look_at) => {
-                    look_at = Instant::now() + LOOK;
-                    self.look_after(&mut strangers, &mut moves).await;
+                () = tokio::time::sleep_until(next_check) => {
+                    next_check = Instant::now() + CHECK_EVERY;
+                    self.repair(&mut first_seen, &mut moves).await;
                     continue;
                 }
             };
@@ -104,16 +104,16 @@ impl MembershipTask {
     }
 
     async fn change(&self, change: &MemberChange) -> Result<bool, NotChanged> {
-        let patience = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RETRY_FOR;
         let mut changed = false;
         loop {
             self.finish().await;
             let mut now = self.membership_view().ok_or(NotChanged::NotLeader)?;
             if !matches!(change, MemberChange::Add { .. }) {
-                self.ask_whether_there(&mut now).await;
+                self.probe_members(&mut now).await;
             }
-            let is_late = Instant::now() >= patience;
-            let step = judge(change, &now);
+            let is_late = Instant::now() >= deadline;
+            let step = next_step(change, &now);
             let written = match step.clone() {
                 Step::Done => return Ok(changed),
                 // The reason for a refusal may go away, so retry until the deadline. A node that has just started soon
@@ -128,7 +128,7 @@ impl MembershipTask {
                     continue;
                 }
                 Step::HandOver => {
-                    let moved = questions::transfer(&self.raft, now.leader, None, PATIENCE).await;
+                    let moved = questions::transfer(&self.raft, now.leader, None, RETRY_FOR).await;
                     // If the transfer has not failed clearly, the election may still be running, or another voter may
                     // have won it. The next leader then removes this node.
                     let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
@@ -169,17 +169,17 @@ impl MembershipTask {
 
     /// Asks every member whether it is up, and which rules it knows. Heartbeats are not enough, because a member that
     /// died a moment ago still counts as answering them.
-    async fn ask_whether_there(&self, now: &mut MembershipView) {
+    async fn probe_members(&self, now: &mut MembershipView) {
         let mut asked = Vec::new();
         for (place, member) in now.members.iter().enumerate().filter(|(_, member)| member.raft_id != now.leader) {
             asked.push(async move {
-                let met = introduce(&self.peers, &member.name, &member.address).await;
-                (place, met.ok().filter(|met| met.raft_id == member.raft_id))
+                let introduced = introduce(&self.peers, &member.name, &member.address).await;
+                (place, introduced.ok().filter(|introduced| introduced.raft_id == member.raft_id))
             });
         }
-        for (place, met) in join_all(asked).await {
-            now.members[place].answers = Some(met.is_some());
-            now.known.extend(met.map(|met| (met.raft_id, met.rules)));
+        for (place, introduced) in join_all(asked).await {
+            now.members[place].answers = Some(introduced.is_some());
+            now.known.extend(introduced.map(|introduced| (introduced.raft_id, introduced.rules)));
         }
     }
 
@@ -188,17 +188,17 @@ impl MembershipTask {
         let MemberChange::Add { name, address } = change else {
             return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
         };
-        let met = async {
+        let introduced = async {
             probe(&self.peers, name, address).await?;
-            meet(&self.peers, name, address).await
+            introduce_new_member(&self.peers, name, address).await
         };
-        let met = met.await.map_err(|error| {
+        let introduced = introduced.await.map_err(|error| {
             NotChanged::Refused(format!(
                 "it was not reached ({error}): start {name} with --join and --advertise {address}, and check that it \
                  runs"
             ))
         })?;
-        let Introduction { raft_id, initialised, rules, .. } = met;
+        let Introduction { raft_id, initialised, rules, .. } = introduced;
         if initialised {
             return Err(NotChanged::Refused(format!(
                 "its data folder holds a log already, of a former membership or another cluster: stop {name}, move its data \
@@ -231,7 +231,7 @@ impl MembershipTask {
         let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
         let writing = self.raft.change_membership_if(change, retain, [same]);
         let written: Written =
-            super::leadership::while_followed(&self.raft, WRITE, writing).await.map_err(|waited| {
+            super::leadership::while_quorum_answers(&self.raft, WRITE, writing).await.map_err(|waited| {
                 NotChanged::Unknown(format!("a majority has not stored the change after {waited:.1?}"))
             })?;
         match written {
@@ -264,23 +264,23 @@ impl MembershipTask {
         }
     }
 
-    /// Repairs the membership without an operator. This is the periodic check. `strangers` records since when each
+    /// Repairs the membership without an operator. This is the periodic check. `first_seen` records since when each
     /// member's name has answered with its present Raft id.
-    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
+    async fn repair(&self, first_seen: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
         self.finish().await;
-        let Some(mut now) = self.membership_view() else { return strangers.clear() };
+        let Some(mut now) = self.membership_view() else { return first_seen.clear() };
         self.follow_moves(&now, moves).await;
-        let met = self.ask_silent(&now).await;
-        now.known.extend(met.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
-        self.tell_outsiders(&now, &met);
-        let before = std::mem::take(strangers);
-        for (name, actual) in met {
+        let introduced = self.ask_silent(&now).await;
+        now.known.extend(introduced.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
+        self.announce_cluster(&now, &introduced);
+        let before = std::mem::take(first_seen);
+        for (name, actual) in introduced {
             let key = (name.clone(), actual.raft_id);
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             if !before.contains_key(&key) {
                 report(&name, &actual, &now);
             }
-            strangers.insert(key, since);
+            first_seen.insert(key, since);
             // Count only sessions with a lease. A child that survives a disconnect may run on after its lease, but it
             // takes no part in Raft.
             let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
@@ -326,7 +326,7 @@ impl MembershipTask {
 
     async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {
         let MemberRow { name, raft_id, .. } = member;
-        if !probe(&self.peers, name, address).await.is_ok_and(|met| met.raft_id == *raft_id) {
+        if !probe(&self.peers, name, address).await.is_ok_and(|introduced| introduced.raft_id == *raft_id) {
             return Err(NotChanged::Refused(format!("it does not answer at {address}")));
         }
         // If the data folder was copied, the original answers at the stored address and advertises that again.
@@ -359,8 +359,8 @@ impl MembershipTask {
         let mut asked = Vec::new();
         for (name, address) in places {
             asked.push(async move {
-                let met = meet(&self.peers, &name, &address).await.ok()?;
-                Some((name, met))
+                let introduced = introduce_new_member(&self.peers, &name, &address).await.ok()?;
+                Some((name, introduced))
             });
         }
         join_all(asked).await.into_iter().flatten().collect()
@@ -368,7 +368,7 @@ impl MembershipTask {
 
     /// Announces the cluster and its members to the configured voters that are not members, and to members that have
     /// lost their data. Their configuration may be outdated.
-    fn tell_outsiders(&self, now: &MembershipView, met: &[(NodeName, Introduction)]) {
+    fn announce_cluster(&self, now: &MembershipView, introduced: &[(NodeName, Introduction)]) {
         let Some(members) = members_of(&StoredMembership::clone(
             self.raft.server_metrics().borrow_watched().committed_membership_config.as_ref(),
         )) else {
@@ -376,11 +376,11 @@ impl MembershipTask {
         };
         let address = |name: &NodeName| now.members.iter().find(|m| m.name == *name).map(|m| m.address.clone());
         let outside = self.configured.iter().filter(|(name, _)| address(name).is_none());
-        let empty = met.iter().filter(|(_, actual)| !actual.initialised);
+        let empty = introduced.iter().filter(|(_, actual)| !actual.initialised);
         let outside = outside.map(|(name, address)| (name.clone(), address.clone()));
         for (name, address) in outside.chain(empty.filter_map(|(name, _)| Some((name.clone(), address(name)?)))) {
             let (peers, exists) = (self.peers.clone(), Request::ClusterExists(members.clone()));
-            drop(tokio::spawn(async move { _ = question(&peers, &name, &address, exists).await }));
+            drop(tokio::spawn(async move { _ = send_request(&peers, &name, &address, exists).await }));
         }
     }
 }
@@ -401,10 +401,10 @@ fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
 }
 
 /// The time between two periodic checks.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A refused change is retried for this long. Together with one request and one write, that stays below the 4 s for
 /// which the API tries a leader.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const RETRY_FOR: Duration = Duration::from_millis(1_500);
 /// The pause before a member is tried again at a new address. Each failed attempt delays other changes by up to a
 /// second.
 const MOVE_AGAIN: Duration = Duration::from_secs(5);

@@ -68,7 +68,7 @@ impl Deadlines {
             open: longest_election * 4 / 3,
             prompt: heartbeat * 2,
             silence: (longest_election * 7).max(SHORTEST_SILENCE),
-            heartbeats_carry_commits: heartbeat <= COMMIT_TOLD_WITHIN,
+            heartbeats_carry_commits: heartbeat <= COMMIT_SENT_WITHIN,
         }
     }
 }
@@ -156,7 +156,7 @@ impl Link {
     async fn vote_call(&self, request: Request, limit: Duration) -> Result<VoteResponse<Types>, RpcError> {
         match self.call(request, limit).await? {
             Answer::Vote(answer) => Ok(answer.into()),
-            other => Err(misunderstood(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 
@@ -216,11 +216,11 @@ impl Link {
     /// A new leader searches for the end of each follower's log with appends that carry entries. It renews no lease
     /// before that search has ended, and on a slow link one large entry can take as long as a lease.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
-        let Some(position) = last_worth_a_question(&request.entries) else { return request };
+        let Some(position) = entry_to_probe(&request.entries) else { return request };
         let prev_log_id = Some(request.entries[position].log_id);
-        let question = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
+        let probe = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
         // After any other result, send the whole append, so that openraft sees the follower's answer to it.
-        if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&question)).await {
+        if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&probe)).await {
             request.entries.drain(..=position);
             request.prev_log_id = prev_log_id;
         }
@@ -228,9 +228,9 @@ impl Link {
     }
 
     /// Sends one append on a stream of its own, because a conflict ends a stream.
-    async fn ask(&self, question: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
+    async fn ask(&self, probe: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (mut writer, mut reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
-        writer.send_unchanged(&encode(self.to, question)?).await?;
+        writer.send_unchanged(&encode(self.to, probe)?).await?;
         writer.finish();
         Ok(reader.expect::<AppendAnswer>().await?)
     }
@@ -249,7 +249,7 @@ impl Link {
 
 /// The last position at which the entries from there to the end exceed [`SENT_UNASKED`] bytes. It is `None` if the
 /// whole append is smaller.
-fn last_worth_a_question(entries: &[Entry]) -> Option<usize> {
+fn entry_to_probe(entries: &[Entry]) -> Option<usize> {
     let mut bytes = 0;
     entries.iter().rposition(|entry| {
         if let EntryPayload::Normal(batch) = &entry.payload {
@@ -271,7 +271,7 @@ impl TransferWatch {
         let mut answer = std::pin::pin!(answer);
         let mut moved = Instant::now();
         while moved.elapsed() < self.limit {
-            if let Ok(answer) = timeout(LOOK.min(self.limit), &mut answer).await {
+            if let Ok(answer) = timeout(CHECK_EVERY.min(self.limit), &mut answer).await {
                 return Ok(answer);
             }
             if self.traffic.has_moved() {
@@ -438,7 +438,7 @@ impl NetTransferLeader<Types> for Link {
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         match self.call(Request::Transfer((&request).into()), self.deadlines.open).await? {
             Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
-            other => Err(misunderstood(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 }
@@ -522,17 +522,17 @@ fn unreachable(error: &io::Error) -> RpcError {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-fn misunderstood(answer: &Answer) -> RpcError {
+fn unexpected_answer(answer: &Answer) -> RpcError {
     RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
 }
 
 /// The smallest value of [`Deadlines::silence`]. It is far longer than an fsync of any disk that still works.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(60);
 /// While an answer is overdue, the leader checks this often whether the transfer makes progress.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A follower learns the commit index within this time, which bounds the age of the state that it serves. Heartbeats at
 /// this interval or a shorter one are enough for that.
-const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(50);
+const COMMIT_SENT_WITHIN: Duration = Duration::from_millis(50);
 /// If heartbeats are too rare to carry the commit index, an empty append waits this long for another append to replace
 /// it.
 const COMMIT_WAITS: Duration = Duration::from_millis(5);

@@ -15,7 +15,7 @@ use crate::troubles::{TroubleKind, Troubles};
 
 /// A position in the log counts as stuck if it should advance, but has not done so for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Reports a stalled log and lagging voters while this node leads. It returns when Raft has ended.
 pub async fn watch(raft: Raft, control: Control, troubles: Troubles) {
@@ -23,11 +23,11 @@ pub async fn watch(raft: Raft, control: Control, troubles: Troubles) {
     let mut progress = Progress::default();
     loop {
         let leads = server_metrics.borrow_and_update().state.is_leader();
-        let (stalled, behind) = if leads { progress.look(&raft, &control) } else { Default::default() };
+        let (stalled, behind) = if leads { progress.check(&raft, &control) } else { Default::default() };
         troubles.set(TroubleKind::LogStalled, stalled.map(|message| (control.own.clone(), message)));
         troubles.set(TroubleKind::VoterBehind, behind);
         if leads {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         } else if server_metrics.changed().await.is_ok() {
             progress = Progress::default();
         } else {
@@ -43,7 +43,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn look(&mut self, raft: &Raft, control: &Control) -> (Option<String>, Vec<(NodeName, String)>) {
+    fn check(&mut self, raft: &Raft, control: &Control) -> (Option<String>, Vec<(NodeName, String)>) {
         let metrics = raft.metrics().borrow_watched().clone();
         let nodes = control.published.borrow().cluster.nodes.clone();
         let (own, last) = (&control.own, metrics.last_log_index.unwrap_or(0));
@@ -63,8 +63,8 @@ impl Progress {
                 continue;
             }
             let stored = metrics.replication.as_ref().and_then(|all| *all.get(&id)?).map_or(0, |id| id.index);
-            let heard = metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?);
-            let is_silent = heard.is_none_or(|heard| moment(*heard).elapsed() > LOOK_EVERY * 2);
+            let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?);
+            let is_silent = acked.is_none_or(|acked| moment(*acked).elapsed() > CHECK_EVERY * 2);
             let mut position = before.remove(&name).unwrap_or_default();
             if let Some(time) = position.stuck_for(stored, stored < last || is_silent) {
                 let message = match is_silent {

@@ -155,10 +155,10 @@ impl Proposer {
                 }
             }
             // Commands that did not fit into the last entry continue at once, together with new arrivals.
-            take_up(&mut self.proposals, &mut self.mail, &mut waiting);
+            receive_new(&mut self.proposals, &mut self.mail, &mut waiting);
             refuse_too_large(&mut waiting);
             waiting.retain(|proposal| !proposal.is_abandoned());
-            refuse_others(round, &mut waiting);
+            refuse_other_epochs(round, &mut waiting);
             refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
             self.refuse_without_memory(&mut waiting);
             // If all commands were refused, no entry is needed.
@@ -270,7 +270,11 @@ impl Proposer {
 }
 
 /// Appends the newly arrived commands to `waiting`.
-fn take_up(proposals: &mut mpsc::Receiver<Proposal>, mail: &mut mpsc::Receiver<Proposal>, waiting: &mut Vec<Proposal>) {
+fn receive_new(
+    proposals: &mut mpsc::Receiver<Proposal>,
+    mail: &mut mpsc::Receiver<Proposal>,
+    waiting: &mut Vec<Proposal>,
+) {
     let mut others = waiting.iter().filter(|proposal| !proposal.is_message()).count();
     while others < MOST_COMMANDS
         && let Ok(proposal) = proposals.try_recv()
@@ -288,7 +292,7 @@ fn take_up(proposals: &mut mpsc::Receiver<Proposal>, mail: &mut mpsc::Receiver<P
 type Replies = Vec<(oneshot::Sender<Result<Outcome, NotProposed>>, Option<OwnedSemaphorePermit>)>;
 
 /// Refuses the commands that are bound to another leadership of this node.
-fn refuse_others(round: u64, waiting: &mut Vec<Proposal>) {
+fn refuse_other_epochs(round: u64, waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.round.is_some_and(|only| only != round)) {
         answer(proposal.reply, Err(NotProposed::NotLeader));
     }
@@ -308,9 +312,9 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
         count += 1;
     }
     let (mut commands, mut replies) = (Vec::with_capacity(count.max(1)), Vec::with_capacity(count));
-    for Proposal { command, reply, room, .. } in waiting.drain(..count) {
+    for Proposal { command, reply, permit, .. } in waiting.drain(..count) {
         commands.push(command);
-        replies.push((reply, room));
+        replies.push((reply, permit));
     }
     if commands.is_empty() {
         commands.push(Command::Tick);
@@ -337,7 +341,7 @@ fn refuse_unreadable(rules: u32, waiting: &mut Vec<Proposal>) {
 
 fn answer_all(replies: Replies, outcomes: Option<Outcomes>) {
     let mut outcomes = outcomes.map(|outcomes| outcomes.0).unwrap_or_default().into_iter();
-    for (reply, _room) in replies {
+    for (reply, _permit) in replies {
         answer(reply, outcomes.next().ok_or(NotProposed::Unknown));
     }
 }
@@ -361,17 +365,17 @@ mod tests {
         Proposal::new(Command::Tick, round)
     }
 
-    fn said_of_messages(words: Vec<Word>) -> Command {
+    fn settlement_command(words: Vec<Word>) -> Command {
         let settlements = words.into_iter().map(|word| Settlement { hand: u64::MAX, word }).collect();
         let (node, session) = ("n1".parse().unwrap(), pando_protocol::ids::SessionId(u64::MAX));
         Command::Observe { node, session, number: u64::MAX, observation: Observation::Settled(settlements) }
     }
 
     #[test]
-    fn what_was_found_in_an_earlier_leadership_is_not_written_in_this_one() {
+    fn a_command_of_an_earlier_leadership_is_not_written_in_this_one() {
         let ((any, _any), (old, mut refused), (ours, _ours)) = (proposal(None), proposal(Some(1)), proposal(Some(2)));
         let mut waiting = vec![any, old, ours];
-        refuse_others(2, &mut waiting);
+        refuse_other_epochs(2, &mut waiting);
         assert_eq!(waiting.iter().map(|proposal| proposal.round).collect::<Vec<_>>(), [None, Some(2)]);
         assert_eq!(refused.try_recv(), Ok(Err(NotProposed::NotLeader)));
     }
@@ -379,7 +383,7 @@ mod tests {
     #[test]
     fn what_an_older_voter_could_not_read_is_refused_until_the_rules_are_raised() {
         let (mut settled, mut refused) = proposal(None);
-        settled.command = said_of_messages(vec![Word::Returned]);
+        settled.command = settlement_command(vec![Word::Returned]);
         let mut waiting = vec![settled, proposal(None).0];
         refuse_unreadable(2, &mut waiting);
         assert_eq!(waiting.len(), 2);
@@ -399,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_go_after_all_else_and_no_more_than_their_room_are_on_their_way() {
+    async fn messages_go_after_all_other_commands_and_stay_within_their_budget() {
         let (lane, mut mail) = MailLane::new();
         let (others, mut proposals) = mpsc::channel(8);
         let send = |sequence| {
@@ -422,23 +426,23 @@ mod tests {
         assert_eq!(on_their_way, 5, "5 MiB");
         // Settlements have a budget of their own, and keep their place among the ordinary commands.
         let (mut settled, _settled) = proposal(None);
-        settled.command = said_of_messages(vec![Word::Returned]);
-        settled.room = lane.settled_room(3 << 20).await;
-        let said = settled.command.clone();
-        let more = tokio::time::timeout(Duration::from_millis(50), lane.settled_room(1)).await;
+        settled.command = settlement_command(vec![Word::Returned]);
+        settled.permit = lane.reserve_for_settlements(3 << 20).await;
+        let settlement = settled.command.clone();
+        let more = tokio::time::timeout(Duration::from_millis(50), lane.reserve_for_settlements(1)).await;
         assert!(more.is_err(), "3 MiB");
         others.send(settled).await.unwrap();
         let (tick, _tick) = proposal(None);
         others.send(tick).await.unwrap();
         let mut waiting = Vec::new();
-        take_up(&mut proposals, &mut mail, &mut waiting);
+        receive_new(&mut proposals, &mut mail, &mut waiting);
         assert_eq!(waiting.len(), 7);
         let (commands, replies) = take(&mut waiting);
-        assert_eq!(commands[..2], [said, Command::Tick], "they came last");
+        assert_eq!(commands[..2], [settlement, Command::Tick], "they came last");
         answer_all(replies, None);
         let (another, _another) = send(9);
         tokio::time::timeout(Duration::from_secs(5), lane.send(another, 1 << 20)).await.expect("room is free again");
-        tokio::time::timeout(Duration::from_secs(5), lane.settled_room(3 << 20)).await.expect("here, too");
+        tokio::time::timeout(Duration::from_secs(5), lane.reserve_for_settlements(3 << 20)).await.expect("here, too");
     }
 
     fn purge(ids: usize) -> Command {

@@ -114,7 +114,7 @@ fn answering(raft: &Raft) -> BTreeSet<RaftId> {
     let metrics = metrics.borrow_watched();
     let heartbeats = metrics.heartbeat.iter().flatten();
     let fresh =
-        heartbeats.filter(|(_, heard)| heard.as_ref().is_some_and(|heard| moment(**heard).elapsed() < ANSWERED_WITHIN));
+        heartbeats.filter(|(_, acked)| acked.as_ref().is_some_and(|acked| moment(**acked).elapsed() < ANSWERED_WITHIN));
     fresh.map(|(id, _)| *id).collect()
 }
 
@@ -139,15 +139,15 @@ fn choose(
     if others.is_empty() {
         return Err(NotChosen::Never("there is no other voter: a single voter always leads".into()));
     }
-    let is_there = |voter: &VoterRow| voter.raft_id == own || answering.contains(&voter.raft_id);
+    let is_up = |voter: &VoterRow| voter.raft_id == own || answering.contains(&voter.raft_id);
     match to {
         None => {
-            let there = others.into_iter().filter(|voter| is_there(voter) && voter.lag.is_some());
-            let nearest = there.min_by_key(|voter| voter.lag).cloned();
+            let up = others.into_iter().filter(|voter| is_up(voter) && voter.lag.is_some());
+            let nearest = up.min_by_key(|voter| voter.lag).cloned();
             nearest.ok_or_else(|| NotChosen::Silent("no other voter answers: `pando cluster status` shows them".into()))
         }
         Some(name) => match voters.iter().find(|voter| voter.name == *name) {
-            Some(voter) if is_there(voter) => Ok(voter.clone()),
+            Some(voter) if is_up(voter) => Ok(voter.clone()),
             Some(_) => Err(NotChosen::Silent("it does not answer: start it, or let another voter lead".into())),
             None => {
                 let names: Vec<_> = others.iter().map(|voter| voter.name.to_string()).collect();

@@ -18,8 +18,8 @@ use pando_node_host::transport::Peers;
 use pando_supervision::Command;
 
 use super::Raft;
-use super::bootstrap::Said;
-use super::neighbours::introduce;
+use super::bootstrap::IntroductionResult;
+use super::introductions::introduce;
 use super::types::{RaftId, Voter};
 use super::wire::Introduction;
 use crate::control::Control;
@@ -30,7 +30,7 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Raises the rules whenever possible. This never returns. `known` is the newest version that this node knows.
 pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
-    let mut told = String::new();
+    let mut last_logged = String::new();
     loop {
         let version = control.leads_by_rules_below(known).await;
         match known_to_all(&raft, &peers, known).await {
@@ -40,9 +40,9 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
                 _ = control.propose(Command::RaiseRules(all)).await;
             }
             Ok(_) => {}
-            Err(why) if why != told => {
+            Err(why) if why != last_logged => {
                 tracing::info!(version, known, why, "the rules stay as they are until every voter knows newer ones");
-                told = why;
+                last_logged = why;
             }
             Err(_) => {}
         }
@@ -78,27 +78,27 @@ async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, Strin
     for (id, Voter { name, address }) in others.clone() {
         let Some(name) = name else { return Err(format!("the member with the Raft id {id} has no name")) };
         asked.push(async move {
-            let said = introduce(peers, &name, &address).await.map_err(|error| error.to_string());
-            (id, said)
+            let answer = introduce(peers, &name, &address).await.map_err(|error| error.to_string());
+            (id, answer)
         });
     }
-    let said = join_all(asked).await.into_iter().collect();
+    let answers = join_all(asked).await.into_iter().collect();
     let (voters, learners) = others.into_iter().partition(|(id, _)| voters.contains(id));
-    least(own, &voters, &learners, &said)
+    least(own, &voters, &learners, &answers)
 }
 
-/// The lowest version that any member knows. `voters` and `learners` are the other members, and `said` has their
+/// The lowest version that any member knows. `voters` and `learners` are the other members, and `answers` has their
 /// answers.
 fn least(
     own: u32,
     voters: &BTreeMap<RaftId, Voter>,
     learners: &BTreeMap<RaftId, Voter>,
-    said: &BTreeMap<RaftId, Said>,
+    answers: &BTreeMap<RaftId, IntroductionResult>,
 ) -> Result<u32, String> {
     let mut least = own;
     for (id, voter) in voters {
         let known_as = voter.name.as_ref().map_or("without a name", |name| name.as_str());
-        match said.get(id) {
+        match answers.get(id) {
             Some(Ok(Introduction { raft_id, rules, .. })) if raft_id == id => least = least.min(*rules),
             Some(Ok(Introduction { raft_id, .. })) => {
                 return Err(format!("voter {known_as} has the Raft id {raft_id}, the membership says {id}"));
@@ -109,7 +109,7 @@ fn least(
     }
     for id in learners.keys() {
         // A learner that is silent or has lost its data does not count, because it cannot be promoted.
-        if let Some(Ok(Introduction { raft_id, rules, .. })) = said.get(id)
+        if let Some(Ok(Introduction { raft_id, rules, .. })) = answers.get(id)
             && raft_id == id
         {
             least = least.min(*rules);
@@ -126,22 +126,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_of_what_every_voter_knows_counts_and_one_that_is_not_itself_holds_it_back() {
+    fn the_lowest_version_counts_and_a_voter_with_another_id_prevents_the_raise() {
         let voter = |name: &str| Voter { name: name.parse().ok(), address: String::new() };
         let voters = BTreeMap::from([(2, voter("n2")), (3, voter("n3"))]);
-        let says =
+        let answer =
             |id, rules| (id, Ok(Introduction { name: "n".parse().unwrap(), raft_id: id, initialised: true, rules }));
         let learners = BTreeMap::from([(8, voter("n4"))]);
-        let least = |said: Vec<(RaftId, Said)>| least(4, &voters, &learners, &said.into_iter().collect());
-        assert_eq!(least(vec![says(2, 5), says(3, 9)]), Ok(4));
-        assert_eq!(least(vec![says(2, 5), says(3, 2)]), Ok(2));
+        let least =
+            |answers: Vec<(RaftId, IntroductionResult)>| least(4, &voters, &learners, &answers.into_iter().collect());
+        assert_eq!(least(vec![answer(2, 5), answer(3, 9)]), Ok(4));
+        assert_eq!(least(vec![answer(2, 5), answer(3, 2)]), Ok(2));
         // A learner counts only if it answers with the expected Raft id.
-        assert_eq!(least(vec![says(2, 5), says(3, 9), says(8, 3)]), Ok(3));
-        assert_eq!(least(vec![says(2, 5), says(3, 9), (8, says(7, 1).1)]), Ok(4));
-        assert_eq!(least(vec![says(2, 5), says(3, 9), (8, Err("gone".into()))]), Ok(4));
-        assert!(least(vec![says(2, 5)]).unwrap_err().contains("n3 was not asked"));
-        assert!(least(vec![says(2, 5), (3, Err("gone".into()))]).unwrap_err().contains("n3 does not answer: gone"));
-        assert!(least(vec![says(2, 5), (3, says(7, 5).1)]).unwrap_err().contains("has the Raft id 7"));
+        assert_eq!(least(vec![answer(2, 5), answer(3, 9), answer(8, 3)]), Ok(3));
+        assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, answer(7, 1).1)]), Ok(4));
+        assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, Err("gone".into()))]), Ok(4));
+        assert!(least(vec![answer(2, 5)]).unwrap_err().contains("n3 was not asked"));
+        assert!(least(vec![answer(2, 5), (3, Err("gone".into()))]).unwrap_err().contains("n3 does not answer: gone"));
+        assert!(least(vec![answer(2, 5), (3, answer(7, 5).1)]).unwrap_err().contains("has the Raft id 7"));
     }
 
     #[tokio::test]

@@ -72,7 +72,7 @@ impl Evidence {
     }
 
     /// Whether a cluster is known to exist.
-    pub fn is_there(&self) -> bool {
+    pub fn cluster_exists(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -180,13 +180,13 @@ impl Service {
             reader.limit_silence(None);
             bytes += body.len();
             if bytes > APPEND {
-                return Err(senseless(format!("an append of more than {APPEND} bytes")));
+                return Err(invalid(format!("an append of more than {APPEND} bytes")));
             }
             let entry = match body.len() > READ_IN_PLACE {
                 true => Pool::Work.run(async move { wire::entry_in(&body) }).await,
                 false => wire::entry_in(&body),
             };
-            entries.push(entry.map_err(|error| senseless(error.to_string()))?);
+            entries.push(entry.map_err(|error| invalid(error.to_string()))?);
         }
         let request = wire::append_request(header, entries);
         let ids = request.entries.iter().map(|entry| entry.log_id);
@@ -211,16 +211,16 @@ impl Service {
             }
             Request::Transfer(transfer) => {
                 self.check(peer, transfer.from.leader.node, to)?;
-                let response = self.take_transfer(transfer.into()).await?;
+                let response = self.handle_transfer(transfer.into()).await?;
                 Ok(Answer::Transfer(wire::transfer_answer(response)))
             }
             Request::WhoAreYou | Request::ClusterExists(_) | Request::HaveYouTakenPart if peer.node().is_none() => {
                 Err(refused(format!("{peer} is not a node")))
             }
             Request::WhoAreYou => self.introduce().await.map(Answer::IAm),
-            Request::ClusterExists(members) => self.take_note(members).await,
+            Request::ClusterExists(members) => self.handle_announcement(members).await,
             Request::HaveYouTakenPart => Ok(Answer::TakenPart(self.has_taken_part())),
-            Request::Snapshot(_) => Err(senseless("expected a request, got a snapshot".to_owned())),
+            Request::Snapshot(_) => Err(invalid("expected a request, got a snapshot".to_owned())),
         }
     }
 
@@ -239,7 +239,10 @@ impl Service {
     /// Passes a transfer of leadership to openraft, but requires the leader's last entry only in memory. Openraft would
     /// drop the transfer unless that entry is on disk within an election timeout. Memory is enough, because this
     /// candidate's vote is synced after the entry.
-    async fn take_transfer(&self, request: TransferLeaderRequest<Types>) -> io::Result<TransferLeaderResponse<Types>> {
+    async fn handle_transfer(
+        &self,
+        request: TransferLeaderRequest<Types>,
+    ) -> io::Result<TransferLeaderResponse<Types>> {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.map_err(io::Error::other)?;
         let missing = request.last_log_id().copied().filter(|needed| Some(*needed) > last);
         let request = TransferLeaderRequest::new(*request.from_leader(), *request.to_node_id(), missing);
@@ -260,7 +263,7 @@ impl Service {
 
     /// Notes a leader's announcement of its cluster. Only an empty node takes the list of members from it. Any other
     /// node gets that list from a leader that it can verify.
-    async fn take_note(&self, members: Members) -> io::Result<Answer> {
+    async fn handle_announcement(&self, members: Members) -> io::Result<Answer> {
         self.evidence.note();
         if !self.raft.is_initialized().await.map_err(io::Error::other)? {
             self.directory.learn(members);
@@ -276,7 +279,7 @@ impl Service {
         reader: &mut FrameReader,
         writer: &mut FrameWriter,
     ) -> io::Result<()> {
-        let word = match self.take_snapshot(to, header, peer, reader, writer).await {
+        let report = match self.store_and_install_snapshot(to, header, peer, reader, writer).await {
             Ok(vote) => SnapshotProgress::Installed(vote.into()),
             Err(error) => {
                 // Log the failure here as well as on the leader. This node's disk may be full, and then its operator
@@ -286,13 +289,13 @@ impl Service {
                 SnapshotProgress::Failed(why)
             }
         };
-        in_time(writer.send(&word)).await??;
+        in_time(writer.send(&report)).await??;
         finish(writer).await;
         Ok(())
     }
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
-    async fn take_snapshot(
+    async fn store_and_install_snapshot(
         &self,
         to: Option<RaftId>,
         header: SnapshotHeader,
@@ -301,7 +304,7 @@ impl Service {
         writer: &mut FrameWriter,
     ) -> io::Result<Vote> {
         self.check(peer, header.vote.leader.node, to)?;
-        let (vote, meta) = header.into_parts().map_err(|error| senseless(error.to_string()))?;
+        let (vote, meta) = header.into_parts().map_err(|error| invalid(error.to_string()))?;
         self.log.ensure_agrees(&vote, meta.last_log_id)?;
         let snapshots = self.snapshots.clone();
         let mut receiver = DiskThreads::Bulk.run(move || snapshots.receive()).await.map_err(io::Error::other)?;
@@ -321,12 +324,12 @@ impl Service {
         };
         let mut install = std::pin::pin!(install);
         // Checking and installing a large snapshot take long. Regular reports keep the sender from giving up.
-        let mut signs = interval(SIGN_OF_LIFE);
+        let mut reports = interval(REPORT_EVERY);
         loop {
             tokio::select! {
                 biased;
                 installed = &mut install => return Ok(installed?.vote),
-                _ = signs.tick() => in_time(writer.send(&SnapshotProgress::Installing)).await??,
+                _ = reports.tick() => in_time(writer.send(&SnapshotProgress::Installing)).await??,
             }
         }
     }
@@ -385,14 +388,14 @@ fn refused(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-fn senseless(why: String) -> io::Error {
+fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// The longest silence within a request that the other side has begun.
 const STEP: Duration = Duration::from_secs(10);
 /// The time between two reports while a snapshot is installed.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// The largest entry that is decoded on Raft's thread, in bytes. A larger one would delay heartbeats, so another thread
 /// decodes it.
 const READ_IN_PLACE: usize = 32 << 10;
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn before_initialisation_only_configured_voters_are_heard() {
+    fn before_initialisation_only_configured_voters_are_accepted() {
         let configured = directory(&["n1"]);
         let none = Membership::default();
         assert!(check_sender(&peer("n1", Role::Node), 5, &none, &configured).is_ok());

@@ -276,8 +276,8 @@ struct BatchResult {
 fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<BatchResult, CodecError> {
     let Batch { stamp, commands } = sealed.open()?;
     let mut result = BatchResult::default();
-    let mut kept = cluster.clone();
-    let mut since_kept = 0;
+    let mut checkpoint = cluster.clone();
+    let mut since_checkpoint = 0;
     for (position, command) in commands.into_iter().enumerate() {
         // The state is discarded after a panic, so no broken invariant can be observed.
         let attempt = catch_unwind(AssertUnwindSafe(|| (rules.apply)(cluster, stamp, command)));
@@ -287,13 +287,13 @@ fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<B
                 result.events.extend(events);
             }
             Err(panic) => {
-                *cluster = kept;
-                let before = sealed.decode()?.commands.into_iter().take(position).skip(since_kept);
+                *cluster = checkpoint;
+                let before = sealed.decode()?.commands.into_iter().take(position).skip(since_checkpoint);
                 for earlier in before {
                     (rules.apply)(cluster, stamp, earlier);
                 }
-                kept = cluster.clone();
-                since_kept = position + 1;
+                checkpoint = cluster.clone();
+                since_checkpoint = position + 1;
                 let text = panic_text(panic.as_ref());
                 result.outcomes.push(Err(Rejection::Internal(text.clone())));
                 result.panics.push((position, text));
@@ -405,7 +405,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let (snapshots, header, cluster) =
             (self.snapshots.clone(), self.header.clone(), std::mem::take(&mut self.cluster));
         let began = Instant::now();
-        let built = DiskThreads::Bulk.run(|| yielding(move || snapshots.write(&header, &cluster))).await?;
+        let built = DiskThreads::Bulk.run(|| at_low_priority(move || snapshots.write(&header, &cluster))).await?;
         self.took.note(began.elapsed());
         Ok(as_raft_snapshot(built))
     }
@@ -427,7 +427,7 @@ fn as_raft_snapshot(snapshot: Snapshot) -> RaftSnapshot {
 
 /// Runs work on a thread of low priority. Nothing waits for a snapshot, and it must not delay other work.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
-fn yielding<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let working = move || {
         threads::lower_priority(threads::SNAPSHOT);
         _ = rustix::thread::set_name(c"pando-snapshot");

@@ -35,7 +35,7 @@ pub type SnapshotMeta = openraft::storage::SnapshotMeta<types::CommittedLeaderId
 /// A message that could be decoded, but whose content is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a Raft message makes no sense: {0}")]
-pub struct Senseless(String);
+pub struct InvalidMessage(String);
 
 /// A term and its leader or candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

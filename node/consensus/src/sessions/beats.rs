@@ -12,26 +12,26 @@ use crate::control::Control;
 pub async fn serve(
     node: NodeName,
     mut messages: mpsc::Receiver<RunnerWord>,
-    say: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderWord>,
     control: Control,
     lease_task: LeaseTaskHandle,
 ) {
     while let Some(message) = messages.recv().await {
-        take_beat(&node, message, say.clone(), &control, &lease_task);
+        take_beat(&node, message, outgoing.clone(), &control, &lease_task);
     }
 }
 
-/// Passes one beat of `node` to the lease task, if this node leads. The answer goes to `say`.
+/// Passes one beat of `node` to the lease task, if this node leads. The answer goes to `outgoing`.
 pub fn take_beat(
     node: &NodeName,
     message: RunnerWord,
-    say: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderWord>,
     control: &Control,
     lease_task: &LeaseTaskHandle,
 ) {
     if let RunnerWord::Beat { session, number, answered: _, answered_age } = message
         && control.leads()
     {
-        lease_task.beat((node.clone(), session), number, answered_age, say);
+        lease_task.beat((node.clone(), session), number, answered_age, outgoing);
     }
 }

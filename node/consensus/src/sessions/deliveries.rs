@@ -25,31 +25,31 @@ const RECOUNT: Duration = Duration::from_millis(10);
 pub async fn serve(
     node: NodeName,
     mut messages: mpsc::Receiver<RunnerWord>,
-    say: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderWord>,
     control: Control,
 ) {
     let (mut changes, mut leadership) = (control.node_changes.subscribe(&node), control.leadership.clone());
-    let mut feed = DeliveryFeed { node, control, sent: None, told_rules: None, window: u64::MAX, unsettled: u64::MAX };
+    let mut feed = DeliveryFeed { node, control, sent: None, sent_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
         // Wait for a free slot in the queue first, so that the deliveries that arrive meanwhile go into the same
         // message.
-        let Ok(room) = say.reserve().await else { return };
+        let Ok(slot) = outgoing.reserve().await else { return };
         if let Some(hands) = feed.next() {
-            room.send(hands);
+            slot.send(hands);
             // Read the runner's reports between two messages, to learn which deliveries it has.
             while let Ok(message) = messages.try_recv() {
-                feed.hear(&message);
+                feed.handle_message(&message);
             }
             continue;
         }
-        drop(room);
+        drop(slot);
         if (feed.window..u64::MAX).contains(&feed.unsettled) {
             tokio::time::sleep(RECOUNT).await;
         }
         tokio::select! {
             biased;
             message = messages.recv() => match message {
-                Some(message) => feed.hear(&message),
+                Some(message) => feed.handle_message(&message),
                 None => return,
             },
             changed = leadership.changed() => if changed.is_err() { return },
@@ -64,7 +64,7 @@ struct DeliveryFeed {
     /// The runner's session, once it is known, and the last delivery that the runner has or was sent.
     sent: Option<(SessionId, u64)>,
     /// The version of the rules that was last sent to the runner, and its session at that time.
-    told_rules: Option<(SessionId, u32)>,
+    sent_rules: Option<(SessionId, u32)>,
     /// The most bytes of unsettled messages that the runner can hold.
     window: u64,
     /// An upper bound of the bytes that the runner holds. The feed counts them exactly only if this bound reaches the
@@ -73,7 +73,7 @@ struct DeliveryFeed {
 }
 
 impl DeliveryFeed {
-    fn hear(&mut self, message: &RunnerWord) {
+    fn handle_message(&mut self, message: &RunnerWord) {
         let &RunnerWord::Holds { session, hand, window } = message else { return };
         self.window = window.unwrap_or(u64::MAX);
         if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
@@ -94,8 +94,8 @@ impl DeliveryFeed {
             published.cluster.clone()
         };
         let rules = (*session, cluster.head.rules);
-        if self.told_rules != Some(rules) && can_use_effects(&cluster, &self.node, *session) {
-            self.told_rules = Some(rules);
+        if self.sent_rules != Some(rules) && can_use_effects(&cluster, &self.node, *session) {
+            self.sent_rules = Some(rules);
             return Some(LeaderWord::Rules(cluster.head.rules));
         }
         self.unsettled = self.unsettled.min(cluster.head.mail_bytes);

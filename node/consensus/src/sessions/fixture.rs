@@ -32,7 +32,7 @@ pub struct Plane {
     /// The proofs that were requested, in order.
     pub proofs: Arc<Mutex<Vec<Urgency>>>,
     /// Whether the rules panic on exits.
-    pub chokes: Arc<AtomicBool>,
+    pub panics_on_exit: Arc<AtomicBool>,
     /// While this is true, proposed commands wait and get no outcome.
     pub stalls: watch::Sender<bool>,
     /// All proposed commands, in order.
@@ -66,12 +66,13 @@ impl Plane {
             commits: Arc::new(AtomicBool::new(true)),
             proves: Arc::new(AtomicBool::new(true)),
             proofs: Arc::default(),
-            chokes: Arc::new(AtomicBool::new(false)),
+            panics_on_exit: Arc::new(AtomicBool::new(false)),
             stalls: watch::Sender::new(false),
             proposed: Arc::default(),
             led,
         };
-        let (commits, chokes, proposed) = (plane.commits.clone(), plane.chokes.clone(), plane.proposed.clone());
+        let (commits, panics_on_exit, proposed) =
+            (plane.commits.clone(), plane.panics_on_exit.clone(), plane.proposed.clone());
         let mut stalls = plane.stalls.subscribe();
         drop(tokio::spawn(async move {
             loop {
@@ -88,7 +89,7 @@ impl Plane {
                 let is_exit = matches!(&command, Command::Observe { observation: Observation::Exited { .. }, .. });
                 let outcome = if !commits.load(Ordering::Relaxed) {
                     Err(NotProposed::Unknown)
-                } else if is_exit && chokes.load(Ordering::Relaxed) {
+                } else if is_exit && panics_on_exit.load(Ordering::Relaxed) {
                     Ok(Err(Rejection::Internal("a rule panicked".into())))
                 } else {
                     let mut cluster = publish.borrow().cluster.clone();
@@ -119,7 +120,7 @@ impl Plane {
         }
     }
 
-    pub fn stands(&self, session: SessionId) -> bool {
+    pub fn has_session(&self, session: SessionId) -> bool {
         self.control.cluster().session(&node(), session).is_some()
     }
 
@@ -161,7 +162,7 @@ impl Plane {
     }
 
     /// Makes the leader lose or regain its majority.
-    pub fn set_followed(&self, is_followed: bool) {
+    pub fn set_quorum(&self, is_followed: bool) {
         self.led.send_modify(|led| led.without_since = (!is_followed).then(Instant::now));
     }
 

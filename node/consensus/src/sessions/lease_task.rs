@@ -119,7 +119,7 @@ impl LeaseTask {
 
     async fn lead(&mut self, round: u64) {
         let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
-        let mut agree_at = Instant::now() + leases.longest_gap();
+        let mut reconcile_at = Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
         let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
@@ -131,16 +131,16 @@ impl LeaseTask {
         let mut search_at = Instant::now();
         loop {
             let now = Instant::now();
-            leases.look(now);
-            if agree_at <= now {
-                agree_at = now + leases.longest_gap();
-                leases.agree(now, self.sessions());
+            leases.detect_pause(now);
+            if reconcile_at <= now {
+                reconcile_at = now + leases.longest_gap();
+                leases.reconcile(now, self.sessions());
             }
             if search_at <= now {
                 // If this leader has lost its majority, the runners may not be to blame for their silence. An end that
                 // it proposed now would be committed just when they come back.
                 if leadership.borrow().without_since.is_some() {
-                    leases.count_afresh(now);
+                    leases.renew_all(now);
                 }
                 for key in leases.overdue(now) {
                     // A beat that was answered now would let the node run on while the cluster replaces its children.
@@ -150,7 +150,7 @@ impl LeaseTask {
                     );
                     self.end_session(round, key, ends.clone());
                 }
-                search_at = leases.next_end().map_or(agree_at, |end| end.min(agree_at));
+                search_at = leases.next_end().map_or(reconcile_at, |end| end.min(reconcile_at));
             }
             if !is_proving && !waiting.is_empty() && prove_at <= now {
                 let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
@@ -166,19 +166,19 @@ impl LeaseTask {
                     let led = leadership.borrow_and_update();
                     if changed.is_err() || !led.leads || led.round != round { return }
                     if std::mem::replace(&mut is_alone, led.without_since.is_some()) {
-                        leases.count_afresh(Instant::now());
+                        leases.renew_all(Instant::now());
                     }
                 }
                 Some((beats, is_proven)) = proven.recv() => {
                     is_proving = false;
-                    leases.look(Instant::now());
-                    if is_proven { self.judge(&mut leases, beats); }
+                    leases.detect_pause(Instant::now());
+                    if is_proven { self.answer_beats(&mut leases, beats); }
                 }
                 Some((key, is_over)) = ended.recv() => {
-                    if is_over { leases.over(&key) } else { leases.not_ended(Instant::now(), &key) }
+                    if is_over { leases.remove(&key) } else { leases.not_ended(Instant::now(), &key) }
                     search_at = now;
                 }
-                Some((obituary, reply)) = self.obituaries.recv() => self.record(obituary, reply, ends.clone()),
+                Some((obituary, reply)) = self.obituaries.recv() => self.record_obituary(obituary, reply, ends.clone()),
                 message = self.messages.recv() => match message {
                     Some(LeaseRequest::Beat(beat)) => if waiting.len() < MESSAGES_WAITING { waiting.push(beat) },
                     Some(LeaseRequest::Granted(key)) => leases.granted(Instant::now(), key),
@@ -212,7 +212,7 @@ impl LeaseTask {
 
     /// Answers the beats that arrived before a successful proof of leadership began. Even the answer "this session is
     /// over" needs that proof, because a deposed leader does not know the sessions that its successor has granted.
-    fn judge(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
+    fn answer_beats(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
         // Clone only the nodes. If this thread held the last reference to a whole state, it would have to free it.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         for ReceivedBeat { key, number, answered_age, arrived, answer } in beats {
@@ -245,7 +245,12 @@ impl LeaseTask {
         }));
     }
 
-    fn record(&self, obituary: Obituary, reply: oneshot::Sender<ObituaryReply>, done: mpsc::Sender<(Key, bool)>) {
+    fn record_obituary(
+        &self,
+        obituary: Obituary,
+        reply: oneshot::Sender<ObituaryReply>,
+        done: mpsc::Sender<(Key, bool)>,
+    ) {
         let control = self.control.clone();
         drop(tokio::spawn(async move {
             let Obituary { node, session, how } = obituary;

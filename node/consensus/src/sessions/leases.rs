@@ -27,7 +27,7 @@ pub struct Leases {
     states: BTreeMap<Key, LeaseState>,
     /// When the newest answered beat of each session arrived.
     last_beats: BTreeMap<Key, Instant>,
-    last_look: Instant,
+    last_check: Instant,
 }
 
 #[derive(Debug)]
@@ -44,21 +44,21 @@ impl Leases {
     pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
         let until = now + lease + MARGIN;
         let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
-        Self { lease, states, last_beats: BTreeMap::new(), last_look: now }
+        Self { lease, states, last_beats: BTreeMap::new(), last_check: now }
     }
 
     /// Checks whether the leader was paused for more than a fifth of a lease since the last call. It may then have
     /// missed beats, so all sessions that are not ending get a full lease.
-    pub fn look(&mut self, now: Instant) {
-        let paused = now.saturating_duration_since(self.last_look) > self.lease / 5;
-        self.last_look = now;
+    pub fn detect_pause(&mut self, now: Instant) {
+        let paused = now.saturating_duration_since(self.last_check) > self.lease / 5;
+        self.last_check = now;
         if paused {
-            self.count_afresh(now);
+            self.renew_all(now);
         }
     }
 
     /// Gives a full lease to every session that is not ending.
-    pub fn count_afresh(&mut self, now: Instant) {
+    pub fn renew_all(&mut self, now: Instant) {
         let full = now + self.lease + MARGIN;
         for state in self.states.values_mut() {
             if let LeaseState::Until(until) = state {
@@ -68,7 +68,7 @@ impl Leases {
         }
     }
 
-    /// The longest time that the caller may leave between two calls of [`Self::look`], so that no gap counts as a
+    /// The longest time that the caller may leave between two calls of [`Self::detect_pause`], so that no gap counts as a
     /// pause.
     pub fn longest_gap(&self) -> Duration {
         self.lease / 10
@@ -82,7 +82,7 @@ impl Leases {
 
     /// Matches the leases to the sessions in the state. An unknown session gets a full lease, because the result of its
     /// grant may have been lost. A session that the state no longer has is forgotten.
-    pub fn agree(&mut self, now: Instant, sessions: impl IntoIterator<Item = Key>) {
+    pub fn reconcile(&mut self, now: Instant, sessions: impl IntoIterator<Item = Key>) {
         let sessions: BTreeSet<Key> = sessions.into_iter().collect();
         self.states.retain(|key, _| sessions.contains(key));
         self.last_beats.retain(|key, _| sessions.contains(key));
@@ -92,7 +92,7 @@ impl Leases {
     }
 
     /// Forgets a session after the state has recorded its end.
-    pub fn over(&mut self, key: &Key) {
+    pub fn remove(&mut self, key: &Key) {
         self.states.remove(key);
     }
 
@@ -174,13 +174,13 @@ mod tests {
         let mut now = from;
         while now < from + time {
             now += Duration::from_millis(100);
-            leases.look(now);
+            leases.detect_pause(now);
         }
         now
     }
 
     #[test]
-    fn a_silent_session_is_over_after_lease_and_margin_and_is_told_once() {
+    fn a_silent_session_is_overdue_once_after_lease_and_margin() {
         let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let now = pass(&mut leases, start, LEASE);
@@ -209,7 +209,7 @@ mod tests {
         let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let late = start + LEASE + LEASE;
-        leases.look(late);
+        leases.detect_pause(late);
         assert_eq!(leases.overdue(late), vec![]);
         assert_eq!(leases.last_beat(&key()), None, "a lease that the leader gives is no sign of life");
         let now = pass(&mut leases, late, LEASE + MARGIN);
@@ -225,7 +225,7 @@ mod tests {
         leases.not_ended(now, &key());
         assert_eq!(leases.overdue(now), vec![], "not in a tight loop");
         let late = now + LEASE;
-        leases.look(late);
+        leases.detect_pause(late);
         assert!(!leases.may_answer(&key(), Duration::ZERO));
         leases.answered(&key(), late);
         leases.granted(late, key());
@@ -234,18 +234,18 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_nobody_told_of_gets_a_lease_and_one_that_is_gone_is_forgotten() {
+    fn an_unknown_session_gets_a_lease_and_an_ended_one_is_forgotten() {
         let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, []);
-        leases.agree(start, [key()]);
+        leases.reconcile(start, [key()]);
         assert!(leases.may_answer(&key(), Duration::ZERO));
         assert_eq!(leases.next_end(), Some(start + LEASE + MARGIN));
-        leases.agree(start, []);
+        leases.reconcile(start, []);
         assert_eq!((leases.may_answer(&key(), Duration::ZERO), leases.next_end()), (false, None));
     }
 
     #[test]
-    fn a_runner_that_hears_no_answers_is_not_answered_so_that_a_one_way_cut_ends() {
+    fn a_runner_that_gets_no_answers_is_not_answered_so_that_a_one_way_partition_ends_its_session() {
         let leases = Leases::take_over(Instant::now(), LEASE, [key()]);
         assert!(leases.may_answer(&key(), LEASE));
         assert!(!leases.may_answer(&key(), LEASE + Duration::from_millis(1)));

@@ -14,11 +14,11 @@
 
 mod beats;
 mod deliveries;
+mod duplicates;
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
 mod lease_task;
 mod leases;
-mod rivals;
 mod route_feed;
 mod sent;
 pub mod stream;

@@ -31,8 +31,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::duplicates::{self, Duplicate};
 use super::lease_task::LeaseTaskHandle;
-use super::rivals::{self, Rival};
 use super::route_feed::RouteFeed;
 use super::sent::SentAssignments;
 use super::{beats, deliveries};
@@ -59,29 +59,32 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
     if writer.is_for_version_1() {
         control.builds.note(&node, pando_node_host::builds::of_protocol_1(purpose.is_some()));
     }
-    let (hear, messages) = mpsc::channel(MESSAGES_WAITING);
-    let (say, said) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
+    let (incoming, messages) = mpsc::channel(MESSAGES_WAITING);
+    let (outgoing, to_write) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
     let serving = async {
         let node = node.clone();
         match channel {
-            Channel::Lease => beats::serve(node, messages, say, control, lease_task).await,
-            Channel::Mail => deliveries::serve(node, messages, say, control).await,
-            _ => serve_session(node, purpose.is_some_and(Purpose::is_urgent), messages, say, control, lease_task).await,
+            Channel::Lease => beats::serve(node, messages, outgoing, control, lease_task).await,
+            Channel::Mail => deliveries::serve(node, messages, outgoing, control).await,
+            _ => {
+                serve_session(node, purpose.is_some_and(Purpose::is_urgent), messages, outgoing, control, lease_task)
+                    .await
+            }
         }
     };
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
         () = serving => {}
-        error = read(reader, hear) => tracing::debug!(%node, error, "a runner's stream ended"),
-        error = write(writer, said) => tracing::warn!(%node, error, "cannot send an update to a runner"),
+        error = read(reader, incoming) => tracing::debug!(%node, error, "a runner's stream ended"),
+        error = write(writer, to_write) => tracing::warn!(%node, error, "cannot send an update to a runner"),
     }
 }
 
-async fn read(mut reader: FrameReader, hear: mpsc::Sender<RunnerWord>) -> String {
+async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerWord>) -> String {
     loop {
         match reader.next::<RunnerWord>().await {
-            Ok(Some(message)) => _ = hear.send(message).await,
+            Ok(Some(message)) => _ = incoming.send(message).await,
             Ok(None) => return "it was closed".into(),
             Err(error) => return error.to_string(),
         }
@@ -89,14 +92,14 @@ async fn read(mut reader: FrameReader, hear: mpsc::Sender<RunnerWord>) -> String
 }
 
 /// Writes messages in order, and sends waiting ones together. A desired state that exceeds a frame is split into parts.
-pub async fn write(mut writer: FrameWriter, mut said: mpsc::Receiver<LeaderWord>) -> String {
+pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderWord>) -> String {
     let (mut waiting, mut frames) = (VecDeque::new(), Vec::new());
     loop {
-        let has_room = frames.len() < SENT_TOGETHER;
-        let next = if has_room { waiting.pop_front().or_else(|| said.try_recv().ok()) } else { None };
+        let has_capacity = frames.len() < SENT_TOGETHER;
+        let next = if has_capacity { waiting.pop_front().or_else(|| to_write.try_recv().ok()) } else { None };
         let message = match next {
             Some(message) => message,
-            None if frames.is_empty() => match said.recv().await {
+            None if frames.is_empty() => match to_write.recv().await {
                 Some(message) => message,
                 None => return "the sending task has ended".into(),
             },
@@ -133,7 +136,7 @@ pub async fn serve_session(
     node: NodeName,
     takes_changes: bool,
     messages: mpsc::Receiver<RunnerWord>,
-    say: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderWord>,
     control: Control,
     lease_task: LeaseTaskHandle,
 ) {
@@ -142,7 +145,7 @@ pub async fn serve_session(
         routes: RouteFeed::new(control.routes.subscribe()),
         control,
         lease_task,
-        say,
+        outgoing,
         session: None,
         takes_changes,
         sent: None,
@@ -150,12 +153,12 @@ pub async fn serve_session(
         rules: None,
         enforces: None,
         recorded: None,
-        asking: None,
+        pending_grant: None,
         first_asked: None,
         under_way: VecDeque::new(),
         held: None,
         submitted: None,
-        series: 0,
+        sequence: 0,
     };
     handler.run(messages).await;
 }
@@ -164,7 +167,7 @@ struct SessionStream {
     node: NodeName,
     control: Control,
     lease_task: LeaseTaskHandle,
-    say: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderWord>,
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
     takes_changes: bool,
@@ -181,18 +184,18 @@ struct SessionStream {
     /// checked against the state.
     recorded: Option<(SessionId, u64, u32)>,
     /// A request for a session that waits for the proof that this node leads.
-    asking: Option<PendingGrant>,
+    pending_grant: Option<PendingGrant>,
     /// The leadership and the nonce of the newest request for a session, and when that nonce first arrived.
     first_asked: Option<((u64, u64), Instant)>,
     /// The pending proposals, in the order of the runner's messages. Their outcomes are read in that order.
     under_way: VecDeque<(ProposedMessage, ProposalReply)>,
     /// A batch of settlements that waits for its byte budget. No further message is read meanwhile, which keeps the
     /// observations in order.
-    held: Option<WaitingForRoom>,
+    held: Option<WaitingForPermit>,
     /// The observations that were already proposed. Their repetitions are ignored, unless one of the proposals fails.
     submitted: Option<SubmittedObservations>,
     /// The number of the current sequence of observations. A failure resets only its own sequence, and not a later one.
-    series: u64,
+    sequence: u64,
 }
 
 /// A sequence of observations with consecutive numbers that were all proposed. A runner repeats unconfirmed
@@ -214,9 +217,9 @@ struct PendingGrant {
     proof: oneshot::Receiver<bool>,
 }
 
-struct WaitingForRoom {
-    room: Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>,
-    asked: ProposedMessage,
+struct WaitingForPermit {
+    permit: Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>,
+    proposed: ProposedMessage,
     command: Command,
 }
 
@@ -228,7 +231,7 @@ enum ProposedMessage {
         session: SessionId,
         number: u64,
         /// The number of the sequence to which the observation belongs.
-        series: u64,
+        sequence: u64,
         /// A harmless substitute that is proposed under the same number if the rules refuse the observation.
         instead: Option<Box<Observation>>,
     },
@@ -242,26 +245,26 @@ impl SessionStream {
             let sends_routes = self.sends_routes();
             let answers: [Option<LeaderWord>; 2] = tokio::select! {
                 biased;
-                outcome = next_outcome(&mut self.under_way) => self.outcome(outcome).await,
-                room = next_room(&mut self.held) => {
-                    self.submit_held(room).await;
+                outcome = next_outcome(&mut self.under_way) => self.handle_outcome(outcome).await,
+                permit = next_permit(&mut self.held) => {
+                    self.submit_held(permit).await;
                     [None, None]
                 }
-                is_proven = next_proof(&mut self.asking) => [self.grant(is_proven).await, None],
-                changed = leadership.changed() => if changed.is_ok() { [self.tell(), None] } else { return },
+                is_proven = next_proof(&mut self.pending_grant) => [self.grant(is_proven).await, None],
+                changed = leadership.changed() => if changed.is_ok() { [self.next_desired_state(), None] } else { return },
                 // Handle messages before changes of the state, because a busy state may change all the time. To keep
                 // messages from delaying the desired state, each message also sends it.
                 message = messages.recv(), if self.under_way.len() < UNDER_WAY && self.held.is_none() => match message {
-                    Some(message) => [self.message(message).await, self.tell()],
+                    Some(message) => [self.handle_message(message).await, self.next_desired_state()],
                     None => return,
                 },
-                Ok(()) = changes.changed() => [self.tell(), None],
+                Ok(()) = changes.changed() => [self.next_desired_state(), None],
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
-            let members = self.tell_members();
-            for answer in members.into_iter().chain(answers.into_iter().flatten()).chain(self.tell_routes()) {
-                if self.say.send(answer).await.is_err() {
+            let members = self.next_members();
+            for answer in members.into_iter().chain(answers.into_iter().flatten()).chain(self.next_routes()) {
+                if self.outgoing.send(answer).await.is_err() {
                     return;
                 }
             }
@@ -269,14 +272,14 @@ impl SessionStream {
     }
 
     /// Handles a message of the runner. A follower proposes nothing, and the runner repeats its message to the leader.
-    async fn message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
+    async fn handle_message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
         let led = self.control.led_round();
         match message {
             RunnerWord::Ask(request) if request.node != self.node => {
                 let why = format!("the certificate is for {}, the request for {}", self.node, request.node);
                 return Some(LeaderWord::Refused { nonce: request.nonce, why });
             }
-            RunnerWord::Ask(request) if led.is_some() => self.asked(request).await,
+            RunnerWord::Ask(request) if led.is_some() => self.handle_session_request(request).await,
             RunnerWord::Ask(_) => return self.name_other_voters(),
             // A follower notes the session too, so that it can send the desired state as soon as it leads.
             RunnerWord::Holds { session, .. } => self.session = Some(session),
@@ -284,7 +287,7 @@ impl SessionStream {
                 let round = led?;
                 self.session = Some(session);
                 if self.is_new(session, round, number) {
-                    self.take(session, number, observation).await;
+                    self.propose_observation(session, number, observation).await;
                 }
             }
             RunnerWord::Build(build) => {
@@ -334,21 +337,21 @@ impl SessionStream {
     /// A leader that has lost its majority may not know that, and its proposals are committed when the majority
     /// returns. Without these limits it would grant many sessions that the runner gave up long ago, and assign children
     /// to each.
-    async fn asked(&mut self, request: SessionRequest) {
-        if self.under_way.iter().any(|(asked, _)| matches!(asked, ProposedMessage::Session { .. })) {
+    async fn handle_session_request(&mut self, request: SessionRequest) {
+        if self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })) {
             return; // The runner asks again with each beat.
         }
         let round = self.control.leadership.borrow().round;
         // Restart the search for a duplicate process with each new nonce. Before that, the runner itself may have sent
         // beats for a late grant.
-        if self.first_asked.is_none_or(|(asked, _)| asked != (round, request.nonce)) {
+        if self.first_asked.is_none_or(|(first, _)| first != (round, request.nonce)) {
             self.first_asked = Some(((round, request.nonce), Instant::now()));
         }
-        match &mut self.asking {
-            Some(asking) if asking.round == round => asking.request = request,
+        match &mut self.pending_grant {
+            Some(pending_grant) if pending_grant.round == round => pending_grant.request = request,
             _ => {
-                let proof = self.control.ask_proof(Urgency::Regular).await;
-                self.asking = Some(PendingGrant { request, round, proof });
+                let proof = self.control.request_proof(Urgency::Regular).await;
+                self.pending_grant = Some(PendingGrant { request, round, proof });
             }
         }
     }
@@ -356,13 +359,13 @@ impl SessionStream {
     /// Proposes the grant, unless another process may hold a session under this name. The runner asks again with each
     /// beat.
     async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
-        let PendingGrant { request, round, proof: _ } = self.asking.take().filter(|_| is_proven)?;
+        let PendingGrant { request, round, proof: _ } = self.pending_grant.take().filter(|_| is_proven)?;
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
-        match rivals::of(&self.control, &self.lease_task, &request, since).await {
-            Rival::None => {}
-            Rival::Perhaps => return None,
-            Rival::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
+        match duplicates::of(&self.control, &self.lease_task, &request, since).await {
+            Duplicate::None => {}
+            Duplicate::Perhaps => return None,
+            Duplicate::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
         }
         let in_force = self.control.published.borrow().cluster.head.rules;
         let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
@@ -381,7 +384,7 @@ impl SessionStream {
             Some(known) if (known.first..=known.last).contains(&number) => return false,
             Some(known) if number == known.last + 1 => known.last = number,
             _ => {
-                self.series += 1;
+                self.sequence += 1;
                 self.submitted = Some(SubmittedObservations { session, round, first: number, last: number });
             }
         }
@@ -390,57 +393,57 @@ impl SessionStream {
 
     /// Records that a proposal of this sequence has failed, so all later ones fail too. They are proposed again when
     /// the runner repeats them.
-    fn failed(&mut self, series: u64) {
-        if series == self.series {
+    fn failed(&mut self, sequence: u64) {
+        if sequence == self.sequence {
             self.submitted = None;
         }
     }
 
-    async fn take(&mut self, session: SessionId, number: u64, observation: Observation) {
+    async fn propose_observation(&mut self, session: SessionId, number: u64, observation: Observation) {
         let instead = Some(Box::new(in_place_of(&observation)));
         let weight = |settlements: &Vec<Settlement>| settlements.iter().map(Settlement::weight).sum::<usize>();
         let bytes = if let Observation::Settled(settlements) = &observation { Some(weight(settlements)) } else { None };
-        let asked = ProposedMessage::Observation { session, number, series: self.series, instead };
+        let proposed = ProposedMessage::Observation { session, number, sequence: self.sequence, instead };
         let command = Command::Observe { node: self.node.clone(), session, number, observation };
         match bytes {
             Some(bytes) => {
-                let room = Box::pin(self.control.mail.settled_room(bytes as u64));
-                self.held = Some(WaitingForRoom { room, asked, command });
+                let permit = Box::pin(self.control.mail.reserve_for_settlements(bytes as u64));
+                self.held = Some(WaitingForPermit { permit, proposed, command });
             }
-            None => self.submit(asked, command, None).await,
+            None => self.submit(proposed, command, None).await,
         }
     }
 
-    async fn submit_held(&mut self, room: Option<OwnedSemaphorePermit>) {
-        if let Some(WaitingForRoom { room: _, asked, command }) = self.held.take() {
-            self.submit(asked, command, room).await;
+    async fn submit_held(&mut self, permit: Option<OwnedSemaphorePermit>) {
+        if let Some(WaitingForPermit { permit: _, proposed, command }) = self.held.take() {
+            self.submit(proposed, command, permit).await;
         }
     }
 
-    async fn submit(&mut self, asked: ProposedMessage, command: Command, room: Option<OwnedSemaphorePermit>) {
-        let reply = self.control.submit(command, room).await;
-        self.under_way.push_back((asked, reply));
+    async fn submit(&mut self, proposed: ProposedMessage, command: Command, permit: Option<OwnedSemaphorePermit>) {
+        let reply = self.control.submit(command, permit).await;
+        self.under_way.push_back((proposed, reply));
     }
 
     /// The messages that report the outcome of a proposal to the runner, in order. There are none if the outcome is
     /// unknown.
-    async fn outcome(
+    async fn handle_outcome(
         &mut self,
-        (asked, outcome): (ProposedMessage, Result<Outcome, NotProposed>),
+        (proposed, outcome): (ProposedMessage, Result<Outcome, NotProposed>),
     ) -> [Option<LeaderWord>; 2] {
-        let outcome = match (&asked, outcome) {
+        let outcome = match (&proposed, outcome) {
             (_, Ok(outcome)) => outcome,
-            (ProposedMessage::Observation { series, .. }, Err(_)) => {
-                self.failed(*series);
+            (ProposedMessage::Observation { sequence, .. }, Err(_)) => {
+                self.failed(*sequence);
                 return [None, None];
             }
             (ProposedMessage::Session { .. }, Err(_)) => return [None, None],
         };
-        match (asked, outcome) {
+        match (proposed, outcome) {
             (ProposedMessage::Session { nonce }, Ok(Done::Granted(session))) => {
                 self.lease_task.granted((self.node.clone(), session)).await;
                 (self.session, self.sent, self.first_asked) = (Some(session), None, None);
-                [Some(LeaderWord::Granted { nonce, session }), self.tell()]
+                [Some(LeaderWord::Granted { nonce, session }), self.next_desired_state()]
             }
             (ProposedMessage::Session { nonce }, Err(why)) => {
                 [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
@@ -448,28 +451,28 @@ impl SessionStream {
             // The new desired state goes first. A runner that gets the confirmation then already knows its
             // consequences.
             (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => {
-                [self.tell(), Some(LeaderWord::Applied { session, through })]
+                [self.next_desired_state(), Some(LeaderWord::Applied { session, through })]
             }
             (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
                 [Some(LeaderWord::Over { session }), None]
             }
             // The runner repeats its observations in order.
-            (ProposedMessage::Observation { series, .. }, Err(Rejection::OutOfOrder { .. })) => {
-                self.failed(series);
+            (ProposedMessage::Observation { sequence, .. }, Err(Rejection::OutOfOrder { .. })) => {
+                self.failed(sequence);
                 [None, None]
             }
             // An observation that the rules refuse would block all later ones, so a harmless substitute is proposed
             // under its number.
-            (ProposedMessage::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
+            (ProposedMessage::Observation { session, number, sequence: _, instead: Some(instead) }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
                 let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
-                let asked = ProposedMessage::Observation { session, number, series: self.series, instead: None };
-                self.submit(asked, command, None).await;
+                let proposed = ProposedMessage::Observation { session, number, sequence: self.sequence, instead: None };
+                self.submit(proposed, command, None).await;
                 [None, None]
             }
-            (ProposedMessage::Observation { session, number, series, instead: None }, Err(why)) => {
+            (ProposedMessage::Observation { session, number, sequence, instead: None }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, "an observation was refused");
-                self.failed(series);
+                self.failed(sequence);
                 [None, None]
             }
             (ProposedMessage::Session { .. } | ProposedMessage::Observation { .. }, Ok(_)) => [None, None],
@@ -477,7 +480,7 @@ impl SessionStream {
     }
 
     /// The runner's desired state, if it has changed since it was last sent in this leadership.
-    fn tell(&mut self) -> Option<LeaderWord> {
+    fn next_desired_state(&mut self) -> Option<LeaderWord> {
         let session = self.session?;
         // Never borrow the leadership and the state at once. With a writer waiting for each lock, that can deadlock.
         let Some(round) = self.control.led_round() else {
@@ -500,7 +503,7 @@ impl SessionStream {
     }
 
     /// The routes of the services, if the runner should get them now.
-    fn tell_routes(&mut self) -> Option<LeaderWord> {
+    fn next_routes(&mut self) -> Option<LeaderWord> {
         let routes = self.sends_routes().then(|| self.routes.take())??;
         Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
             true => LeaderWord::Routing(routes),
@@ -510,7 +513,7 @@ impl SessionStream {
 
     /// The members of the Raft group, if they have changed since they were last sent in this leadership. A runner gets
     /// them even before it has a session, because its configured voters may be outdated.
-    fn tell_members(&mut self) -> Option<LeaderWord> {
+    fn next_members(&mut self) -> Option<LeaderWord> {
         let round = self.control.led_round()?;
         let stored = self.control.published.borrow().membership.clone();
         let now = Some((round, stored.log_id().as_ref()?.index));
@@ -560,23 +563,23 @@ async fn next_outcome(
     let Some((_, reply)) = under_way.front_mut() else { return std::future::pending().await };
     let outcome = reply.await.unwrap_or(Err(NotProposed::Unknown));
     match under_way.pop_front() {
-        Some((asked, _)) => (asked, outcome),
+        Some((proposed, _)) => (proposed, outcome),
         None => std::future::pending().await,
     }
 }
 
 /// Waits until the held settlements get their byte budget. It never returns if there are none.
-async fn next_room(held: &mut Option<WaitingForRoom>) -> Option<OwnedSemaphorePermit> {
+async fn next_permit(held: &mut Option<WaitingForPermit>) -> Option<OwnedSemaphorePermit> {
     match held {
-        Some(held) => (&mut held.room).await,
+        Some(held) => (&mut held.permit).await,
         None => std::future::pending().await,
     }
 }
 
 /// Waits for the proof of leadership that the pending request needs. It never returns if there is no request.
-async fn next_proof(asking: &mut Option<PendingGrant>) -> bool {
-    match asking {
-        Some(asking) => (&mut asking.proof).await.unwrap_or(false),
+async fn next_proof(pending_grant: &mut Option<PendingGrant>) -> bool {
+    match pending_grant {
+        Some(pending_grant) => (&mut pending_grant.proof).await.unwrap_or(false),
         None => std::future::pending().await,
     }
 }

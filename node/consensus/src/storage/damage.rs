@@ -59,7 +59,7 @@ pub(super) fn why_refused(folder: &Path, error: io::Error) -> StorageError {
             StorageError::Io { doing: "open the log in", path: folder.to_owned(), source: error }
         }
         Ok(None) => StorageError::Contradiction { path: folder.to_owned(), what: error.to_string() },
-        Err(cannot_look) => cannot_look,
+        Err(cannot_read) => cannot_read,
     }
 }
 

@@ -32,11 +32,11 @@ use crate::types::RaftId;
 const IDENTITY: &str = "node.id";
 const UNFINISHED: &str = "node.id.tmp";
 const FIRST_LINE: &str = "pando node 1";
-const FIRST_WORDS: &str = "pando node ";
+const FORMAT_PREFIX: &str = "pando node ";
 /// The format version of the data folder, as it appears in [`FIRST_LINE`].
 const FORMAT: u32 = 1;
 // These names exist in a data folder only if a node has run there.
-const TRACES: [&str; 2] = ["log", "snapshot"];
+const DATA_NAMES: [&str; 2] = ["log", "snapshot"];
 
 /// The reason why this node cannot use a data folder.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +137,7 @@ impl DataFolder {
         folder::make(path).map_err(failed("create", path))?;
         let file = path.join(IDENTITY);
         if !file.try_exists().map_err(failed("look for", &file))? {
-            refuse_traces(path)?;
+            refuse_data_without_id(path)?;
             write_identity(path, &FolderIdentity { cluster: cluster.into(), node: node.to_string(), raft_id: draw() })?;
         }
         let lock = lock(path, &file)?;
@@ -157,7 +157,7 @@ impl DataFolder {
 
     /// The folder of the Raft log, for [`super::log::LogStore::open`].
     pub fn log(&self) -> PathBuf {
-        self.path.join(TRACES[0])
+        self.path.join(DATA_NAMES[0])
     }
 
     /// This node's Raft id.
@@ -221,8 +221,8 @@ fn failed<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> 
     move |source| DataFolderError::Io { doing, path: path.to_owned(), source }
 }
 
-fn refuse_traces(folder: &Path) -> Result<(), DataFolderError> {
-    for trace in TRACES {
+fn refuse_data_without_id(folder: &Path) -> Result<(), DataFolderError> {
+    for trace in DATA_NAMES {
         let path = folder.join(trace);
         if path.try_exists().map_err(failed("look for", &path))? {
             return Err(DataFolderError::Lost { folder: folder.to_owned(), trace });
@@ -261,7 +261,7 @@ fn format(text: &str) -> Option<u32> {
     let (body, checksum) = text.trim_end_matches('\n').rsplit_once('\n')?;
     let is_whole =
         checksum.strip_prefix("checksum ")? == format!("{:08x}", crc32c::crc32c(format!("{body}\n").as_bytes()));
-    text.lines().next()?.strip_prefix(FIRST_WORDS)?.parse().ok().filter(|_| is_whole)
+    text.lines().next()?.strip_prefix(FORMAT_PREFIX)?.parse().ok().filter(|_| is_whole)
 }
 
 #[cfg(test)]
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_log_or_snapshot_without_an_id_is_refused() {
-        for trace in TRACES {
+        for trace in DATA_NAMES {
             let folder = tempfile::tempdir().unwrap();
             fs::create_dir(folder.path().join(trace)).unwrap();
             assert!(matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::Lost { .. })));

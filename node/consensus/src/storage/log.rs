@@ -116,7 +116,7 @@ struct Shared {
     /// Nobody holds this lock while waiting for the disk.
     state: Mutex<StateInMemory>,
     /// One permit for each byte that may still be appended before the next sync ends.
-    room: Arc<Semaphore>,
+    unsynced_budget: Arc<Semaphore>,
     most_unsynced: usize,
     thread: DropAside<StorageThread>,
 }
@@ -166,7 +166,7 @@ impl LogStore {
             folder: folder.into(),
             cuts,
             state: Mutex::new(state),
-            room: Arc::new(Semaphore::new(options.flush_queue_bytes)),
+            unsynced_budget: Arc::new(Semaphore::new(options.flush_queue_bytes)),
             most_unsynced: options.flush_queue_bytes,
             thread: DropAside::new(thread),
         };
@@ -414,13 +414,14 @@ impl RaftLogStorage<Types> for LogStore {
         let (took, began) = (self.took.clone(), Instant::now());
         let entries: Vec<Entry> = entries.into_iter().collect();
         let records = entries.iter().map(record).collect::<io::Result<Vec<_>>>()?;
-        let Shared { room, most_unsynced, .. } = &*self.shared;
+        let Shared { unsynced_budget, most_unsynced, .. } = &*self.shared;
         let bytes = u32::try_from(entries.iter().map(tail::weight).sum::<usize>().min(*most_unsynced));
-        let taken = room.clone().acquire_many_owned(bytes.unwrap_or(u32::MAX)).await.map_err(io::Error::other)?;
+        let taken =
+            unsynced_budget.clone().acquire_many_owned(bytes.unwrap_or(u32::MAX)).await.map_err(io::Error::other)?;
         let mut state = self.state();
         state.positions.last = records.last().map(|(id, _)| *id).or(state.positions.last);
         // Unsynced entries stay in the tail. A leader whose disk hangs can thus still replicate and apply them.
-        state.tail.extend(entries, most_unsynced - room.available_permits() + RECENT_BYTES);
+        state.tail.extend(entries, most_unsynced - unsynced_budget.available_permits() + RECENT_BYTES);
         self.write(&mut state, LogChange::Append(records), move |result| {
             drop(taken);
             took.note(began.elapsed());

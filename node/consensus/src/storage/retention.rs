@@ -141,7 +141,7 @@ fn purge(reading: &DiskReading, limits: &Limits) -> Option<u64> {
     let snapshot = reading.snapshot?;
     let needed = reading.followers.iter().map(|matched| matched.unwrap_or(0)).min();
     let mut after: u64 = reading.log.files.iter().map(|file| file.bytes).sum();
-    let mut forget = None;
+    let mut purge_through = None;
     for FileExtent { last, bytes } in &reading.log.files {
         after -= bytes;
         let Some(last) = *last else { continue };
@@ -150,9 +150,9 @@ fn purge(reading: &DiskReading, limits: &Limits) -> Option<u64> {
         if last > snapshot || !(is_spare || is_beyond_bound) {
             break;
         }
-        forget = Some(last);
+        purge_through = Some(last);
     }
-    forget.filter(|forget| Some(*forget) > reading.log.purged)
+    purge_through.filter(|purge_through| Some(*purge_through) > reading.log.purged)
 }
 
 /// The disk space that a voter's log and snapshot use.
@@ -182,7 +182,7 @@ impl Retention {
     pub async fn run(self, raft: Raft<Types, impl RaftStateMachine<Types>>) -> Result<(), StorageError> {
         loop {
             tokio::time::sleep(self.limits.interval).await;
-            let reading = self.look(&raft).await?;
+            let reading = self.read(&raft).await?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();
             self.kept.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
             let decision = step(&reading, &self.limits);
@@ -193,7 +193,7 @@ impl Retention {
         }
     }
 
-    async fn look(&self, raft: &Raft<Types, impl RaftStateMachine<Types>>) -> Result<DiskReading, StorageError> {
+    async fn read(&self, raft: &Raft<Types, impl RaftStateMachine<Types>>) -> Result<DiskReading, StorageError> {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent().await?;
         let current = self.snapshots.current();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_snapshot_nothing_is_forgotten_and_nothing_after_it_ever() {
+    fn only_entries_that_a_snapshot_covers_are_purged() {
         assert_eq!(step(&reading(50, None, &[]), &LIMITS).purge, None);
         assert_eq!(step(&reading(50, Some(25), &[]), &LIMITS).purge, Some(19));
     }
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_not_forgotten_again() {
+    fn purged_entries_are_not_purged_again() {
         let mut done = reading(4, Some(39), &[]);
         done.log.purged = Some(19);
         assert_eq!(step(&done, &LIMITS).purge, None);

@@ -23,7 +23,7 @@ const TOLERANCE: u64 = 2_000;
 /// The time limit for a voter's answer. A later answer would be too imprecise for a comparison.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// A node reads its own clock this often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A voter asks the other voters for their time this often. So does an agent whose clock no majority has confirmed.
 const VOTERS_ASK_EVERY: Duration = Duration::from_secs(5);
 /// An agent with a confirmed clock asks the voters this often. That is rare, because there may be many agents, and
@@ -61,7 +61,7 @@ impl WallClock {
     /// Milliseconds since the Unix epoch.
     pub fn now(&self) -> u64 {
         let own = human::now();
-        match self.comparison().judge(own) {
+        match self.comparison().verdict(own) {
             ClockVerdict::Wrong(_, majority) => majority,
             ClockVerdict::Right | ClockVerdict::Undecided => own,
         }
@@ -71,11 +71,11 @@ impl WallClock {
     /// result of the comparison must first ask the other voters once.
     pub fn is_checked(&self, round: u64) -> bool {
         let comparison = self.comparison();
-        comparison.asked_in == Some(round) || comparison.judge(human::now()) != ClockVerdict::Undecided
+        comparison.asked_in == Some(round) || comparison.verdict(human::now()) != ClockVerdict::Undecided
     }
 
     fn verdict(&self) -> ClockVerdict {
-        self.comparison().judge(human::now())
+        self.comparison().verdict(human::now())
     }
 
     fn comparison(&self) -> MutexGuard<'_, Comparison> {
@@ -84,7 +84,7 @@ impl WallClock {
 }
 
 impl Comparison {
-    fn judge(&self, own: u64) -> ClockVerdict {
+    fn verdict(&self, own: u64) -> ClockVerdict {
         let times = || self.readings.iter().map(|(voter, (time, at))| (voter, time + at.elapsed().as_millis() as u64));
         let agreeing = |with: u64| times().filter(|(_, time)| time.abs_diff(with) <= TOLERANCE).count();
         let majority = self.voters / 2 + 1;
@@ -114,9 +114,9 @@ pub async fn compare(
         let verdict = clock.verdict();
         let is_settled_agent = control.is_none() && verdict == ClockVerdict::Right;
         let pause = if is_settled_agent { AGENTS_ASK_EVERY } else { VOTERS_ASK_EVERY };
-        let is_news = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
+        let has_changed = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
         let is_new_leader = round.is_some() && clock.comparison().asked_in != round;
-        let is_due = is_news || asked.is_none_or(|asked| asked.elapsed() >= pause);
+        let is_due = has_changed || asked.is_none_or(|asked| asked.elapsed() >= pause);
         if is_new_leader || (is_due && has_joined()) {
             asked = Some(Instant::now());
             ask_voters(clock, &own, &peers, &directory).await;
@@ -143,7 +143,7 @@ pub async fn compare(
         tokio::select! {
             biased;
             Some(()) = led_anew => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_EVERY) => {}
         }
     }
 }
@@ -200,20 +200,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_majority_that_agrees_can_overrule_a_clock() {
         let wrong = ClockVerdict::Wrong("n0".parse().unwrap(), NOON);
-        assert_eq!(compared(3, true, &[NOON, NOON + 900]).judge(LATER), wrong);
-        assert_eq!(compared(3, false, &[NOON, NOON, LATER]).judge(LATER), wrong);
-        assert_eq!(compared(3, true, &[NOON, LATER]).judge(LATER), ClockVerdict::Right);
-        assert_eq!(compared(1, true, &[]).judge(LATER), ClockVerdict::Right);
-        assert_eq!(compared(3, true, &[NOON]).judge(LATER), ClockVerdict::Undecided);
-        assert_eq!(compared(3, true, &[NOON, 0]).judge(LATER), ClockVerdict::Undecided);
-        assert_eq!(compared(5, true, &[NOON, NOON]).judge(LATER), ClockVerdict::Undecided);
+        assert_eq!(compared(3, true, &[NOON, NOON + 900]).verdict(LATER), wrong);
+        assert_eq!(compared(3, false, &[NOON, NOON, LATER]).verdict(LATER), wrong);
+        assert_eq!(compared(3, true, &[NOON, LATER]).verdict(LATER), ClockVerdict::Right);
+        assert_eq!(compared(1, true, &[]).verdict(LATER), ClockVerdict::Right);
+        assert_eq!(compared(3, true, &[NOON]).verdict(LATER), ClockVerdict::Undecided);
+        assert_eq!(compared(3, true, &[NOON, 0]).verdict(LATER), ClockVerdict::Undecided);
+        assert_eq!(compared(5, true, &[NOON, NOON]).verdict(LATER), ClockVerdict::Undecided);
     }
 
     #[tokio::test(start_paused = true)]
     async fn old_readings_move_on_with_the_monotonic_clock() {
         let comparison = compared(3, true, &[NOON, NOON]);
         tokio::time::sleep(Duration::from_millis(LATER - NOON)).await;
-        assert_eq!(comparison.judge(LATER), ClockVerdict::Right);
-        assert_eq!(comparison.judge(NOON), ClockVerdict::Wrong("n0".parse().unwrap(), LATER));
+        assert_eq!(comparison.verdict(LATER), ClockVerdict::Right);
+        assert_eq!(comparison.verdict(NOON), ClockVerdict::Wrong("n0".parse().unwrap(), LATER));
     }
 }

@@ -9,7 +9,7 @@ use pando_protocol::{human, sentences};
 
 use super::{TroubleKind, Troubles};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A detour is reported only after this long. While a voter restarts, a detour may work a moment before the direct
 /// connection does.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
@@ -17,7 +17,7 @@ const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 /// Reports a slow disk, lasting detours and an expiring certificate. It never returns.
 pub async fn look(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_EVERY).await;
         let slow = disk.slowness().map(|time| {
             let (time, folder) = (human::duration(time), disk.folder().display());
             (own.clone(), format!("the disk of {own} is slow: a write to {folder} takes {time}"))

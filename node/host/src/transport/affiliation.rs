@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// A node of another cluster dials several times a second. The warning about it is repeated only this often.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// A node of another cluster counts as gone if no connection to it was refused for this long.
-const MET_WITHIN: Duration = Duration::from_secs(10);
+const FOREIGN_NODE_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The description of its cluster that a node sends to another node when they connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Affiliation(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    card: watch::Sender<Card>,
+    handshake: watch::Sender<Card>,
     /// Why this node must stop, once that is so.
     superseded: watch::Sender<Option<String>>,
     others: Mutex<Others>,
@@ -56,13 +56,13 @@ struct Others {
 #[derive(Debug)]
 struct ForeignNode {
     why: String,
-    met: Instant,
+    last_seen: Instant,
     warned: Instant,
 }
 
 /// The two ends of a connection, as one of them sees it.
 #[derive(Debug, Clone)]
-pub(super) struct Meeting {
+pub(super) struct ConnectionEnds {
     pub(super) own: NodeName,
     pub(super) peer: NodeName,
     pub(super) has_dialled: bool,
@@ -82,26 +82,26 @@ enum Verdict {
 impl Affiliation {
     /// The id of this node's cluster.
     pub fn id(&self) -> Option<ClusterId> {
-        self.0.card.borrow().cluster
+        self.0.handshake.borrow().cluster
     }
 
     /// Subscribes to this node's handshake.
     pub fn watch(&self) -> watch::Receiver<Card> {
-        self.0.card.subscribe()
+        self.0.handshake.subscribe()
     }
 
     /// Changes this node's handshake.
     pub fn update(&self, change: impl FnOnce(&mut Card)) {
-        self.0.card.send_if_modified(|card| {
-            let before = card.clone();
-            change(card);
-            *card != before
+        self.0.handshake.send_if_modified(|handshake| {
+            let before = handshake.clone();
+            change(handshake);
+            *handshake != before
         });
     }
 
     /// Takes the addresses from the flags of the node `own`.
     pub fn configure(&self, own: &NodeName, advertise: &str, voters: &BTreeMap<NodeName, String>) {
-        self.update(|card| card.address = Some(advertise.to_owned()));
+        self.update(|handshake| handshake.address = Some(advertise.to_owned()));
         let mut others = self.others();
         others.configured.clone_from(voters);
         others.advertised.insert(own.clone(), advertise.to_owned());
@@ -114,7 +114,11 @@ impl Affiliation {
 
     /// A message that names a recently refused node of another cluster, and says what to do.
     pub fn foreign_node(&self) -> Option<String> {
-        self.others().foreign.values().find(|node| node.met.elapsed() < MET_WITHIN).map(|node| node.why.clone())
+        self.others()
+            .foreign
+            .values()
+            .find(|node| node.last_seen.elapsed() < FOREIGN_NODE_EXPIRY)
+            .map(|node| node.why.clone())
     }
 
     /// Adds the likely cause to a refusal for lack of a leader.
@@ -147,12 +151,12 @@ impl Affiliation {
 
     /// Checks the handshake of another node. If that node belongs to another cluster, the error says so and gives
     /// advice.
-    pub(super) fn meet(&self, meeting: &Meeting, theirs: &Card) -> Result<(), String> {
-        let (ours, Meeting { own, peer, .. }) = (self.0.card.borrow().clone(), meeting);
-        let (our_id, their_id) = (in_words(ours.cluster), in_words(theirs.cluster));
-        match judge(meeting, &ours, theirs) {
+    pub(super) fn check_peer(&self, ends: &ConnectionEnds, theirs: &Card) -> Result<(), String> {
+        let (ours, ConnectionEnds { own, peer, .. }) = (self.0.handshake.borrow().clone(), ends);
+        let (our_id, their_id) = (describe_id(ours.cluster), describe_id(theirs.cluster));
+        match compare(ends, &ours, theirs) {
             Verdict::Accept => {}
-            Verdict::Adopt(id) => self.update(|card| _ = card.cluster.get_or_insert(id)),
+            Verdict::Adopt(id) => self.update(|handshake| _ = handshake.cluster.get_or_insert(id)),
             Verdict::Foreign => {
                 return Err(self.refuse(peer, format!(
                     "{peer} belongs to another cluster of the same name: {peer} has {their_id}, but {own} has {our_id}. \
@@ -179,7 +183,9 @@ impl Affiliation {
         let (now, mut others) = (Instant::now(), self.others());
         others.foreign.retain(|_, node| node.warned.elapsed() < WARN_EVERY);
         let warned = others.foreign.get(peer).map(|node| node.warned);
-        others.foreign.insert(peer.clone(), ForeignNode { why: why.clone(), met: now, warned: warned.unwrap_or(now) });
+        others
+            .foreign
+            .insert(peer.clone(), ForeignNode { why: why.clone(), last_seen: now, warned: warned.unwrap_or(now) });
         drop(others);
         if warned.is_none() {
             tracing::warn!(%peer, why, "refused a node of another cluster");
@@ -193,32 +199,32 @@ impl Affiliation {
 }
 
 /// Decides whether two nodes belong to the same cluster. The decision uses neither clocks nor the length of a log.
-fn judge(meeting: &Meeting, ours: &Card, theirs: &Card) -> Verdict {
+fn compare(ends: &ConnectionEnds, ours: &Card, theirs: &Card) -> Verdict {
     let share_a_member = ours.members.iter().any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
     let know_other_members = !share_a_member && !ours.members.is_empty() && !theirs.members.is_empty();
     match (ours.cluster, theirs.cluster) {
         (Some(our_id), Some(their_id)) if our_id == their_id => Verdict::Accept,
-        (Some(_), Some(_)) if is_superseded(meeting, ours, theirs) => Verdict::Superseded,
+        (Some(_), Some(_)) if is_superseded(ends, ours, theirs) => Verdict::Superseded,
         (Some(_), Some(_)) => Verdict::Foreign,
         // Raft ids are random too, so they identify a cluster for a node whose folder is older than the cluster's id.
         (None, Some(id)) if share_a_member => Verdict::Adopt(id),
         (None, Some(_)) if know_other_members && theirs.is_confirmed => Verdict::Foreign,
         (Some(_), None) if know_other_members && ours.is_confirmed => Verdict::Foreign,
         // A new node joins only a cluster that works, and that its own flags name.
-        (None, Some(id)) if ours.members.is_empty() && theirs.is_confirmed && meeting.has_dialled => Verdict::Adopt(id),
+        (None, Some(id)) if ours.members.is_empty() && theirs.is_confirmed && ends.has_dialled => Verdict::Adopt(id),
         (None, _) | (_, None) => Verdict::Accept,
     }
 }
 
 /// A cluster that a wiped voter has founded does not list the other voters of the first cluster, so this is never true for them.
 /// A voter that is left over from a replaced cluster has no leader, so it cannot stop the new cluster.
-fn is_superseded(Meeting { own, peer, .. }: &Meeting, ours: &Card, theirs: &Card) -> bool {
+fn is_superseded(ConnectionEnds { own, peer, .. }: &ConnectionEnds, ours: &Card, theirs: &Card) -> bool {
     let we_list = |node: &NodeName| ours.members.iter().any(|member| member.name == *node);
     let is_our_place = |member: &Member| member.name == *own && Some(&member.address) == ours.address.as_ref();
     theirs.is_confirmed && theirs.members.iter().any(is_our_place) && we_list(own) && !we_list(peer)
 }
 
-fn in_words(id: Option<ClusterId>) -> String {
+fn describe_id(id: Option<ClusterId>) -> String {
     id.map_or_else(|| "no cluster id and other voters".to_owned(), |id| format!("the cluster id {id}"))
 }
 
@@ -244,7 +250,7 @@ mod tests {
     /// The verdicts of the node that dials and of the node that accepts.
     fn verdicts(dials: &(NodeName, Card), accepts: &(NodeName, Card)) -> [Verdict; 2] {
         [(dials, accepts, true), (accepts, dials, false)].map(|((own, ours), (peer, theirs), has_dialled)| {
-            judge(&Meeting { own: own.clone(), peer: peer.clone(), has_dialled }, ours, theirs)
+            compare(&ConnectionEnds { own: own.clone(), peer: peer.clone(), has_dialled }, ours, theirs)
         })
     }
 

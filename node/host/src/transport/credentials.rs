@@ -27,7 +27,7 @@ use crate::threads::DiskThreads;
 /// The current identity of this node on the network. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    shown: watch::Receiver<Identity>,
+    current: watch::Receiver<Identity>,
     affiliation: super::Affiliation,
     folder: Arc<Path>,
 }
@@ -37,33 +37,33 @@ pub struct Renewal {
     folder: PathBuf,
     endpoint: Endpoint,
     tuning: Tuning,
-    shown: watch::Sender<Identity>,
+    current: watch::Sender<Identity>,
     /// The files from which the current identity was loaded.
-    taken: IdentityFiles,
+    current_files: IdentityFiles,
     /// The reason why the files in the folder are unusable, and the number of reads in a row that found it.
-    trouble: Option<(String, u32)>,
-    warned_of_end: Option<Instant>,
+    last_error: Option<(String, u32)>,
+    expiry_warned_at: Option<Instant>,
 }
 
 /// The result of reading the folder again.
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum Reload {
     /// The files are those of the current identity.
-    Same,
+    Unchanged,
     /// The files have changed, and the node now uses them.
     Renewed,
     /// The files have changed, but the node cannot use them.
-    Trouble {
+    Unusable {
         why: String,
         /// Whether to log a warning now. That happens at the second read, because files may not match while they are
         /// being replaced.
-        is_news: bool,
+        should_warn: bool,
     },
 }
 
 /// The reason why new files cannot replace the current ones.
 #[derive(Debug, thiserror::Error)]
-enum Unfit {
+enum UnusableFiles {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(
@@ -87,16 +87,17 @@ impl Credentials {
         endpoint: Endpoint,
         tuning: Tuning,
     ) -> (Self, Renewal) {
-        let (shown, credentials) = watch::channel(identity);
-        let credentials = Self { shown: credentials, affiliation: Default::default(), folder: folder.as_path().into() };
-        let (trouble, warned_of_end) = (None, None);
-        let renewal = Renewal { folder, endpoint, tuning, shown, taken: files, trouble, warned_of_end };
+        let (current, credentials) = watch::channel(identity);
+        let credentials =
+            Self { current: credentials, affiliation: Default::default(), folder: folder.as_path().into() };
+        let (last_error, expiry_warned_at) = (None, None);
+        let renewal = Renewal { folder, endpoint, tuning, current, current_files: files, last_error, expiry_warned_at };
         (credentials, renewal)
     }
 
     /// Credentials that are never renewed.
     pub fn fixed(identity: Identity) -> Self {
-        Self { shown: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
+        Self { current: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
     }
 
     /// The check of cluster ids, which also knows the id of this node's cluster.
@@ -106,7 +107,7 @@ impl Credentials {
 
     /// The identity for a handshake that begins now.
     pub fn now(&self) -> Identity {
-        self.shown.borrow().clone()
+        self.current.borrow().clone()
     }
 
     /// Stores a new certificate for the current key, and waits until the node uses it. Only one file changes, so a
@@ -118,7 +119,7 @@ impl Credentials {
         let (folder, own) = (self.folder.clone(), self.now());
         let store = move || {
             let files = IdentityFiles::read(&folder).map(|files| files.with_certificate(&certificate));
-            let identity = files.map_err(Unfit::from).and_then(|files| fitting(&files, &own));
+            let identity = files.map_err(UnusableFiles::from).and_then(|files| check_replacement(&files, &own));
             let identity = identity.map_err(|why| format!("cannot use the new certificate: {why}"))?;
             let file = folder.join(CERTIFICATE_FILE);
             FileReplacement::of(&file).keeping_access(0o644).write(certificate.as_bytes()).map_err(|error| {
@@ -126,9 +127,9 @@ impl Credentials {
             })?;
             Ok::<_, String>(identity)
         };
-        let (new, mut shown) = (DiskThreads::Bulk.run(store).await?, self.shown.clone());
-        let is_shown = shown.wait_for(|shown| shown.certificate() == new.certificate());
-        match tokio::time::timeout(BETWEEN_LOOKS * 3, is_shown).await {
+        let (new, mut current) = (DiskThreads::Bulk.run(store).await?, self.current.clone());
+        let is_in_use = current.wait_for(|current| current.certificate() == new.certificate());
+        match tokio::time::timeout(POLL_INTERVAL * 3, is_in_use).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err("has stored the new certificate, but does not use it yet: look at its log".into()),
         }
@@ -136,13 +137,13 @@ impl Credentials {
 }
 
 /// The identity in these files, if it can replace the current one.
-fn fitting(files: &IdentityFiles, shown: &Identity) -> Result<Identity, Unfit> {
+fn check_replacement(files: &IdentityFiles, current: &Identity) -> Result<Identity, UnusableFiles> {
     let identity = Identity::from_files(files)?;
-    if identity.own() != shown.own() {
-        return Err(Unfit::OtherHolder { found: identity.own().clone(), own: shown.own().clone() });
+    if identity.own() != current.own() {
+        return Err(UnusableFiles::OtherHolder { found: identity.own().clone(), own: current.own().clone() });
     }
-    if !identity.has_the_authority_of(shown) {
-        return Err(Unfit::OtherAuthority);
+    if !identity.has_the_authority_of(current) {
+        return Err(UnusableFiles::OtherAuthority);
     }
     Ok(identity)
 }
@@ -152,58 +153,58 @@ impl Renewal {
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn run(mut self) {
         loop {
-            self.warn_of_end();
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            self.warn_of_expiry();
+            tokio::time::sleep(POLL_INTERVAL).await;
             let folder = self.folder.clone();
             let read = DiskThreads::Read.run(move || IdentityFiles::read(&folder)).await;
-            let seen = self.look(read);
+            let reload = self.reload(read);
             let folder = self.folder.display();
-            match seen {
-                Seen::Same => {}
-                Seen::Renewed => {
+            match reload {
+                Reload::Unchanged => {}
+                Reload::Renewed => {
                     let days = self.days_left();
                     info!(%folder, days, "the certificate of this node was renewed, and is used from now on");
                 }
-                Seen::Trouble { why, is_news: true } => warn!(
+                Reload::Unusable { why, should_warn: true } => warn!(
                     %folder, why,
                     "new certificate files cannot be used: the node keeps its former certificate until they are \
                      fixed; a restart of this node would fail"
                 ),
-                Seen::Trouble { why, is_news: false } => debug!(%folder, why, "certificate files do not match"),
+                Reload::Unusable { why, should_warn: false } => debug!(%folder, why, "certificate files do not match"),
             }
         }
     }
 
-    fn look(&mut self, read: Result<IdentityFiles, IdentityError>) -> Seen {
-        if read.as_ref().is_ok_and(|files| *files == self.taken) {
-            self.trouble = None;
-            return Seen::Same;
+    fn reload(&mut self, read: Result<IdentityFiles, IdentityError>) -> Reload {
+        if read.as_ref().is_ok_and(|files| *files == self.current_files) {
+            self.last_error = None;
+            return Reload::Unchanged;
         }
-        let shown = self.shown.borrow().clone();
-        match read.map_err(Unfit::from).and_then(|files| Ok((fitting(&files, &shown)?, files))) {
+        let current = self.current.borrow().clone();
+        match read.map_err(UnusableFiles::from).and_then(|files| Ok((check_replacement(&files, &current)?, files))) {
             Ok((identity, files)) => {
                 // Switch the accepting side first, so that a peer that has seen the new certificate never gets the old
                 // one afterwards.
                 quic::accept_as(&self.endpoint, &identity, &self.tuning);
-                self.shown.send_replace(identity);
-                self.taken = files;
-                (self.trouble, self.warned_of_end) = (None, None);
-                Seen::Renewed
+                self.current.send_replace(identity);
+                self.current_files = files;
+                (self.last_error, self.expiry_warned_at) = (None, None);
+                Reload::Renewed
             }
-            Err(unfit) => {
-                let why = unfit.to_string();
-                let times = match &self.trouble {
+            Err(unusable) => {
+                let why = unusable.to_string();
+                let times = match &self.last_error {
                     Some((former, times)) if *former == why => times.saturating_add(1),
                     _ => 1,
                 };
-                self.trouble = Some((why.clone(), times));
-                Seen::Trouble { why, is_news: times == 2 }
+                self.last_error = Some((why.clone(), times));
+                Reload::Unusable { why, should_warn: times == 2 }
             }
         }
     }
 
-    fn warn_of_end(&mut self) {
-        if self.warned_of_end.is_some_and(|warned| warned.elapsed() < DAY) {
+    fn warn_of_expiry(&mut self) {
+        if self.expiry_warned_at.is_some_and(|warned| warned.elapsed() < DAY) {
             return;
         }
         let folder = self.folder.display();
@@ -223,12 +224,12 @@ impl Renewal {
             }
             Some(_) => return,
         }
-        self.warned_of_end = Some(Instant::now());
+        self.expiry_warned_at = Some(Instant::now());
     }
 
     /// The time until the certificate expires, or `None` if it has expired.
     fn left(&self) -> Option<Duration> {
-        self.shown.borrow().valid_until().duration_since(SystemTime::now()).ok()
+        self.current.borrow().valid_until().duration_since(SystemTime::now()).ok()
     }
 
     fn days_left(&self) -> u64 {
@@ -238,7 +239,7 @@ impl Renewal {
 
 /// The time between two reads of the folder. Reading three small files is cheap, and an operator soon sees a renewal
 /// take effect.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The node warns once a day if its certificate expires within this time.
 pub const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -272,7 +273,7 @@ mod tests {
     }
 
     /// The certificate that the endpoint presents to a node that dials it.
-    async fn shown_by(renewal: &Renewal, cluster: &Cluster) -> Vec<u8> {
+    async fn presented_by(renewal: &Renewal, cluster: &Cluster) -> Vec<u8> {
         let near = cluster.dialler("n2");
         let address = renewal.endpoint.local_addr().unwrap().to_string();
         let accepting = renewal.endpoint.clone();
@@ -288,24 +289,24 @@ mod tests {
     async fn a_renewed_certificate_is_shown_in_both_directions_without_a_restart() {
         let cluster = Cluster::new("grove");
         let (folder, credentials, mut renewal) = n1(&cluster);
-        let before = (shown_by(&renewal, &cluster).await, credentials.now().valid_until());
-        assert_eq!(renewal.look(read(&folder)), Seen::Same);
+        let before = (presented_by(&renewal, &cluster).await, credentials.now().valid_until());
+        assert_eq!(renewal.reload(read(&folder)), Reload::Unchanged);
         cluster.authority().with_validity(700 * DAY).renew(&folder).unwrap();
-        assert_eq!(renewal.look(read(&folder)), Seen::Renewed);
-        assert_ne!(shown_by(&renewal, &cluster).await, before.0);
+        assert_eq!(renewal.reload(read(&folder)), Reload::Renewed);
+        assert_ne!(presented_by(&renewal, &cluster).await, before.0);
         assert!(credentials.now().valid_until() > before.1 + 300 * DAY);
-        assert_eq!(renewal.look(read(&folder)), Seen::Same);
+        assert_eq!(renewal.reload(read(&folder)), Reload::Unchanged);
     }
 
     #[tokio::test]
-    async fn broken_files_are_told_of_once_and_the_former_certificate_goes_on() {
+    async fn broken_files_cause_one_warning_and_the_former_certificate_stays_in_use() {
         let cluster = Cluster::new("grove");
         let (folder, credentials, mut renewal) = n1(&cluster);
-        let (before, key) = (shown_by(&renewal, &cluster).await, fs::read(folder.join(KEY_FILE)).unwrap());
+        let (before, key) = (presented_by(&renewal, &cluster).await, fs::read(folder.join(KEY_FILE)).unwrap());
         let certificate = fs::read(folder.join(CERTIFICATE_FILE)).unwrap();
         let other_key = fs::read(cluster.folder("n3", Role::Node).join(KEY_FILE)).unwrap();
-        let news = |seen: Seen| match seen {
-            Seen::Trouble { why, is_news } => (why, is_news),
+        let warning = |reload: Reload| match reload {
+            Reload::Unusable { why, should_warn } => (why, should_warn),
             other => panic!("{other:?}"),
         };
         for (file, broken, because) in [
@@ -313,19 +314,19 @@ mod tests {
             (CERTIFICATE_FILE, &certificate[..certificate.len() / 2], "no certificate in PEM"),
         ] {
             fs::write(folder.join(file), broken).unwrap();
-            let told: Vec<(String, bool)> = (0..3).map(|_| news(renewal.look(read(&folder)))).collect();
-            assert!(told.iter().all(|(why, _)| why.contains(because)), "{told:?}");
-            assert_eq!(told.iter().map(|(_, is_news)| *is_news).collect::<Vec<_>>(), [false, true, false]);
-            assert_eq!(shown_by(&renewal, &cluster).await, before);
+            let warnings: Vec<(String, bool)> = (0..3).map(|_| warning(renewal.reload(read(&folder)))).collect();
+            assert!(warnings.iter().all(|(why, _)| why.contains(because)), "{warnings:?}");
+            assert_eq!(warnings.iter().map(|(_, should_warn)| *should_warn).collect::<Vec<_>>(), [false, true, false]);
+            assert_eq!(presented_by(&renewal, &cluster).await, before);
             fs::write(folder.join(KEY_FILE), &key).unwrap();
             fs::write(folder.join(CERTIFICATE_FILE), &certificate).unwrap();
-            assert_eq!(renewal.look(read(&folder)), Seen::Same);
+            assert_eq!(renewal.reload(read(&folder)), Reload::Unchanged);
         }
         fs::remove_file(folder.join(KEY_FILE)).unwrap();
-        assert!(news(renewal.look(read(&folder))).0.contains("there is no"));
+        assert!(warning(renewal.reload(read(&folder))).0.contains("there is no"));
         // Valid new files are loaded at once, even after broken ones.
         cluster.authority().renew(&folder).unwrap();
-        assert_eq!(renewal.look(read(&folder)), Seen::Renewed);
+        assert_eq!(renewal.reload(read(&folder)), Reload::Renewed);
         assert_eq!(credentials.now().name().as_str(), "n1");
     }
 
@@ -333,8 +334,8 @@ mod tests {
     async fn the_certificate_of_another_node_and_of_another_ca_are_not_taken_over() {
         let cluster = Cluster::new("grove");
         let (_, credentials, mut renewal) = n1(&cluster);
-        let why = |seen| format!("{seen:?}");
-        let neighbour = why(renewal.look(read(&cluster.folder("n2", Role::Node))));
+        let why = |reload| format!("{reload:?}");
+        let neighbour = why(renewal.reload(read(&cluster.folder("n2", Role::Node))));
         assert!(
             neighbour.contains("the files are for node n2") && neighbour.contains("this is node n1"),
             "{neighbour}"
@@ -345,7 +346,7 @@ mod tests {
             .unwrap()
             .issue(credentials.now().name(), Role::Node, &own)
             .unwrap();
-        let foreign = why(renewal.look(read(&own)));
+        let foreign = why(renewal.reload(read(&own)));
         assert!(foreign.contains("another CA made the files"), "{foreign}");
     }
 }

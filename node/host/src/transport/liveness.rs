@@ -63,7 +63,7 @@ pub async fn serve(
     tunnels: mpsc::Sender<std::net::TcpStream>,
     stop: CancellationToken,
 ) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let tasks = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
@@ -76,7 +76,7 @@ pub async fn serve(
             sleep(PAUSE).await;
             continue;
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             debug!(%peer, "refused: {CONNECTIONS} liveness connections are open");
             continue;
         };
@@ -84,7 +84,7 @@ pub async fn serve(
             connection(socket, credentials.now(), credentials.affiliation().id(), obituaries.clone(), tunnels.clone());
         let stop = stop.clone();
         tasks.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
@@ -121,14 +121,14 @@ async fn connection(
     let opened = timeout(SETUP, async {
         let mut stream = accept(&identity, cluster, socket).await?;
         let peer = verified(&stream, identity.cluster())?;
-        let word = read_frame::<FirstWord>(&mut stream).await?;
-        Ok::<_, io::Error>((stream, peer, word))
+        let request = read_frame::<FirstWord>(&mut stream).await?;
+        Ok::<_, io::Error>((stream, peer, request))
     });
-    let (mut stream, peer, word) = opened.await.map_err(|_| late("handshake", SETUP))??;
-    match word {
+    let (mut stream, peer, request) = opened.await.map_err(|_| late("handshake", SETUP))??;
+    match request {
         FirstWord::Hold => until_closed(&mut stream).await,
         FirstWord::Obituary(obituary) => {
-            let reply = take(obituary, &peer, &obituaries).await;
+            let reply = forward_obituary(obituary, &peer, &obituaries).await;
             let frame = codec::frame(&reply).map_err(io::Error::other)?;
             let answered = timeout(SETUP, async {
                 stream.write_all(&frame).await?;
@@ -157,13 +157,13 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Passes an obituary on if its sender may send it.
-async fn take(obituary: Obituary, peer: &NodeName, obituaries: &mpsc::Sender<Notice>) -> ObituaryReply {
+async fn forward_obituary(obituary: Obituary, peer: &NodeName, obituaries: &mpsc::Sender<Notice>) -> ObituaryReply {
     if obituary.node != *peer {
         debug!(%peer, node = %obituary.node, "an obituary for another node was refused");
         return ObituaryReply::Refused;
     }
     let (sender, reply) = oneshot::channel();
-    let taken = timeout(TAKING, async {
+    let taken = timeout(OBITUARY_LIMIT, async {
         obituaries.send((obituary, sender)).await.ok()?;
         reply.await.ok()
     });
@@ -191,7 +191,7 @@ pub fn verified<S>(stream: &server::TlsStream<S>, cluster: &str) -> io::Result<N
 /// whichever is longer. This never returns for a node that is merely silent.
 pub async fn hold(credentials: &Credentials, name: &NodeName, address: &str) {
     let mut held = loop {
-        match timeout(SETUP, make(credentials, name, address)).await {
+        match timeout(SETUP, connect(credentials, name, address)).await {
             Ok(Ok(held)) => break held,
             Ok(Err(error)) => debug!(%name, address, %error, "no liveness connection yet"),
             Err(_) => debug!(%name, address, "no liveness connection yet: no answer within {SETUP:?}"),
@@ -200,13 +200,13 @@ pub async fn hold(credentials: &Credentials, name: &NodeName, address: &str) {
     };
     loop {
         until_closed(&mut held.stream).await;
-        let Some(stream) = held.again().await else { return };
+        let Some(stream) = held.reconnect().await else { return };
         held.stream = stream;
     }
 }
 
 /// An open connection.
-struct Held {
+struct HeldConnection {
     credentials: Credentials,
     name: NodeName,
     stream: client::TlsStream<NodeStream>,
@@ -214,36 +214,40 @@ struct Held {
     rtt: Duration,
 }
 
-impl Held {
+impl HeldConnection {
     /// Reopens a closed connection, or returns `None` if nothing accepts it in time. It dials the resolved address,
     /// because the name of a dead container may be gone and a lookup would waste time.
-    async fn again(&self) -> Option<client::TlsStream<NodeStream>> {
-        let patience = SHORTEST_PATIENCE.max(2 * self.rtt);
+    async fn reconnect(&self) -> Option<client::TlsStream<NodeStream>> {
+        let limit = RECONNECT_LIMIT.max(2 * self.rtt);
         let mut pause = SHORTEST_PAUSE;
         loop {
-            let socket = timeout(patience, node_port::connect_to(self.peer)).await.ok()?.ok()?;
+            let socket = timeout(limit, node_port::connect_to(self.peer)).await.ok()?.ok()?;
             // The kernel closes the sockets of a dying process one by one, so its listener may still accept. The next
             // attempt then fails.
-            if let Ok(Ok(stream)) = timeout(SETUP, greet(&self.credentials.now(), &self.name, socket)).await {
+            if let Ok(Ok(stream)) = timeout(SETUP, open_hold(&self.credentials.now(), &self.name, socket)).await {
                 return Some(stream);
             }
             sleep(pause).await;
-            pause = SHORTEST_PATIENCE.min(pause * 2);
+            pause = RECONNECT_LIMIT.min(pause * 2);
         }
     }
 }
 
-async fn make(credentials: &Credentials, name: &NodeName, address: &str) -> io::Result<Held> {
+async fn connect(credentials: &Credentials, name: &NodeName, address: &str) -> io::Result<HeldConnection> {
     let timed = |peer: SocketAddr| async move {
         let begun = Instant::now();
         io::Result::Ok((node_port::connect_to(peer).await?, peer, begun.elapsed()))
     };
     let (socket, peer, rtt) = tcp::connect_with(address, timed).await?;
-    let stream = greet(&credentials.now(), name, socket).await?;
-    Ok(Held { credentials: credentials.clone(), name: name.clone(), stream, peer, rtt })
+    let stream = open_hold(&credentials.now(), name, socket).await?;
+    Ok(HeldConnection { credentials: credentials.clone(), name: name.clone(), stream, peer, rtt })
 }
 
-async fn greet(identity: &Identity, name: &NodeName, socket: NodeStream) -> io::Result<client::TlsStream<NodeStream>> {
+async fn open_hold(
+    identity: &Identity,
+    name: &NodeName,
+    socket: NodeStream,
+) -> io::Result<client::TlsStream<NodeStream>> {
     let server_name = ServerName::try_from(identity.server_name(name)).map_err(io::Error::other)?;
     let mut stream =
         TlsConnector::from(tls::client(identity)).connect(server_name, socket).await.map_err(tls::in_words)?;
@@ -296,13 +300,13 @@ const CONNECTIONS: usize = 1024;
 /// Time for a handshake and the first frame.
 const SETUP: Duration = Duration::from_secs(5);
 /// Time for an obituary to get into the log.
-const TAKING: Duration = Duration::from_secs(5);
+const OBITUARY_LIMIT: Duration = Duration::from_secs(5);
 /// The pause between two attempts to open the first connection.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The first pause after a reconnect whose TLS handshake has failed. It doubles with each failure.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// The time allowed for reopening a closed connection on a LAN.
-const SHORTEST_PATIENCE: Duration = Duration::from_millis(20);
+const RECONNECT_LIMIT: Duration = Duration::from_millis(20);
 /// Silence after which the kernel asks whether the other machine is there.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
@@ -466,7 +470,7 @@ mod tests {
         newer.alpn_protocols = vec![b"pando/3".to_vec()];
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(newer));
         let [_, connected] = handshake(async { acceptor.accept(listener.accept().await?.0).await }, async {
-            greet(&near, &name, node_port::connect_to(address).await?).await
+            open_hold(&near, &name, node_port::connect_to(address).await?).await
         })
         .await;
         assert!(

@@ -30,6 +30,6 @@ pub use server::IncomingStream;
 
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
-mod greeting;
 pub mod handshake_id;
-mod handshakes;
+mod handshake_limits;
+mod id_exchange;

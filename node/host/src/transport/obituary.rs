@@ -39,8 +39,8 @@ pub fn send(
     let session =
         ClientConnection::new(handshake_id::client(identity, cluster), server_name).map_err(io::Error::other)?;
     let mut stream = StreamOwned::new(session, socket);
-    let word = codec::frame(&FirstWord::Obituary(obituary.clone())).map_err(io::Error::other)?;
-    stream.write_all(&word).and_then(|()| stream.flush()).map_err(tls::in_words)?;
+    let frame = codec::frame(&FirstWord::Obituary(obituary.clone())).map_err(io::Error::other)?;
+    stream.write_all(&frame).and_then(|()| stream.flush()).map_err(tls::in_words)?;
     receive(&mut stream).map_err(tls::in_words)
 }
 

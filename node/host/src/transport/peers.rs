@@ -32,8 +32,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
-use super::affiliation::Meeting;
-use super::greeting::{self, Updates};
+use super::affiliation::ConnectionEnds;
+use super::id_exchange::{self, Updates};
 use super::{Affiliation, Credentials};
 use crate::threads;
 
@@ -95,14 +95,14 @@ struct Slot {
     used: Instant,
     state: DialState,
     /// The task that sends newer handshakes. It is `None` unless the node has answered the exchange of cluster ids.
-    greeting: Option<Updates>,
+    id_updates: Option<Updates>,
 }
 
 #[derive(Debug)]
 enum DialState {
     Dialling(watch::Receiver<Option<Dialled>>),
     Up(Connection),
-    Resting { until: Instant, why: String },
+    BackingOff { until: Instant, why: String },
 }
 
 type Dialled = Result<Connection, String>;
@@ -111,7 +111,7 @@ type Dialled = Result<Connection, String>;
 enum DialStep {
     Take(Connection),
     Wait(watch::Receiver<Option<Dialled>>),
-    Rest { until: Instant, why: String },
+    BackOff { until: Instant, why: String },
 }
 
 impl Peers {
@@ -157,8 +157,8 @@ impl Peers {
         loop {
             match self.step(lane, name, address) {
                 DialStep::Take(connection) => return Ok(connection),
-                DialStep::Rest { until, why } if until >= end => return Err(refused(name, address, &why)),
-                DialStep::Rest { until, .. } => sleep_until(until).await,
+                DialStep::BackOff { until, why } if until >= end => return Err(refused(name, address, &why)),
+                DialStep::BackOff { until, .. } => sleep_until(until).await,
                 DialStep::Wait(mut dialled) => {
                     let done = timeout_at(end, dialled.wait_for(Option::is_some)).await;
                     let done = done.map_err(|_| late(name, address, limit))?;
@@ -204,11 +204,11 @@ impl Peers {
         channel: Channel,
         name: &NodeName,
         address: &str,
-        question: &Q,
+        request: &Q,
         limit: Duration,
     ) -> io::Result<A> {
         let connection = self.connection(lane, name, address, limit).await?;
-        match frames::call(&connection, channel, question, limit).await {
+        match frames::call(&connection, channel, request, limit).await {
             Err(frames::FrameError::Silent(_)) => Err(late(name, address, limit)),
             answer => Ok(answer?),
         }
@@ -226,7 +226,7 @@ impl Peers {
     /// All voters of a cluster with an id take part in the exchange of ids. An older build may have founded a second
     /// cluster.
     fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
-        let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.greeting.is_none();
+        let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.id_updates.is_none();
         self.affiliation().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
     }
 
@@ -237,24 +237,24 @@ impl Peers {
         let (mut failures, mut refused) = (0, None);
         if let Some(slot) = slots.get_mut(&key).filter(|slot| slot.address == address) {
             slot.used = Instant::now();
-            slot.rest_where_refused(name);
+            slot.back_off_if_refused(name);
             (failures, refused) = (slot.failures, slot.refused.clone());
             match &slot.state {
                 DialState::Up(connection) if connection.close_reason().is_none() => {
                     return DialStep::Take(connection.clone());
                 }
                 DialState::Dialling(dialled) => return DialStep::Wait(dialled.clone()),
-                DialState::Resting { until, why } if Instant::now() < *until => {
-                    return DialStep::Rest { until: *until, why: why.clone() };
+                DialState::BackingOff { until, why } if Instant::now() < *until => {
+                    return DialStep::BackOff { until: *until, why: why.clone() };
                 }
-                DialState::Up(_) | DialState::Resting { .. } => {}
+                DialState::Up(_) | DialState::BackingOff { .. } => {}
             }
         }
         let (sender, receiver) = watch::channel(None);
         let state = DialState::Dialling(receiver.clone());
         slots.insert(
             key,
-            Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state, greeting: None },
+            Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state, id_updates: None },
         );
         let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
@@ -263,13 +263,13 @@ impl Peers {
 
     async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
         let pool = &self.0;
-        let (dialled, greeting) = match self.reach(lane, &name, &address).await {
-            Ok((connection, greeting)) => (Ok(connection), greeting),
+        let (dialled, id_updates) = match self.reach(lane, &name, &address).await {
+            Ok((connection, id_updates)) => (Ok(connection), id_updates),
             Err(why) => (Err(why), None),
         };
         if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {
-            slot.settle(&dialled);
-            slot.greeting = greeting;
+            slot.record_dial(&dialled);
+            slot.id_updates = id_updates;
         }
         if let Err(why) = &dialled {
             debug!(?lane, %name, address, why, "a peer was not reached");
@@ -291,13 +291,13 @@ impl Peers {
             if address != stored {
                 tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
             }
-            let greeted = async {
+            let checked = async {
                 let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
-                let meeting = Meeting { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
-                greeting::greet(affiliation, meeting, &connection).await.map(|updates| (connection, updates))
+                let ends = ConnectionEnds { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
+                id_exchange::initiate(affiliation, ends, &connection).await.map(|updates| (connection, updates))
             };
-            greeted.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
+            checked.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
         };
         let addresses = if lane == Lane::Probe { vec![stored.to_owned()] } else { affiliation.addresses(name, stored) };
         let (mut attempts, mut failures) =
@@ -320,7 +320,7 @@ impl Peers {
 impl Slot {
     /// Delays the next dial if the peer has refused the connection, because this node belongs elsewhere or speaks
     /// another version.
-    fn rest_where_refused(&mut self, name: &NodeName) {
+    fn back_off_if_refused(&mut self, name: &NodeName) {
         let DialState::Up(connection) = &self.state else { return };
         let Some(lost) = connection.close_reason().filter(quic::is_refusal) else { return };
         let why = quic::describe(&lost);
@@ -328,19 +328,19 @@ impl Slot {
             warn!(%name, address = self.address, why, "a peer refuses this node");
             self.refused = Some(why.clone());
         }
-        self.state = DialState::Resting { until: Instant::now() + LONGEST_REST, why };
+        self.state = DialState::BackingOff { until: Instant::now() + LONGEST_BACKOFF, why };
     }
 
-    fn settle(&mut self, dialled: &Dialled) {
+    fn record_dial(&mut self, dialled: &Dialled) {
         match dialled {
             Ok(connection) => {
                 self.failures = 0;
                 self.state = DialState::Up(connection.clone());
             }
             Err(why) => {
-                let until = Instant::now() + rest(self.failures);
+                let until = Instant::now() + backoff(self.failures);
                 self.failures = self.failures.saturating_add(1);
-                self.state = DialState::Resting { until, why: why.clone() };
+                self.state = DialState::BackingOff { until, why: why.clone() };
             }
         }
     }
@@ -363,8 +363,8 @@ async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: us
 }
 
 /// The pause after a failed dial. `failures` is the number of failures before it.
-fn rest(failures: u32) -> Duration {
-    SHORTEST_REST.saturating_mul(1 << failures.min(10)).min(LONGEST_REST)
+fn backoff(failures: u32) -> Duration {
+    SHORTEST_BACKOFF.saturating_mul(1 << failures.min(10)).min(LONGEST_BACKOFF)
 }
 
 fn refused(name: &NodeName, address: &str, why: &str) -> io::Error {
@@ -379,10 +379,10 @@ fn late(name: &NodeName, address: &str, limit: Duration) -> io::Error {
 /// still works.
 const HEAD_START: u32 = 6;
 /// The first pause after a failed dial. It is short, because the peer may be just starting.
-const SHORTEST_REST: Duration = Duration::from_millis(50);
+const SHORTEST_BACKOFF: Duration = Duration::from_millis(50);
 /// The longest pause after a failed dial. A returning peer is found within this time plus a round trip, and a dead one
 /// costs five dials a second.
-const LONGEST_REST: Duration = Duration::from_millis(200);
+const LONGEST_BACKOFF: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {
@@ -394,20 +394,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_is_answered_on_a_kept_connection() {
+    async fn a_request_is_answered_on_a_pooled_connection() {
         let cluster = Cluster::new("grove");
         let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
         let answering = tokio::spawn(async move {
             while let Some(mut stream) = far.streams.recv().await {
-                let question: u32 = stream.reader.expect().await.unwrap();
-                stream.writer.send(&(question + 1)).await.unwrap();
+                let request: u32 = stream.reader.expect().await.unwrap();
+                stream.writer.send(&(request + 1)).await.unwrap();
                 stream.writer.finish();
             }
         });
-        for question in 0..3u32 {
+        for request in 0..3u32 {
             let answer: u32 =
-                near.peers.call(Lane::Call, Channel::Peer, &named("n2"), &far.address, &question, LIMIT).await.unwrap();
-            assert_eq!(answer, question + 1);
+                near.peers.call(Lane::Call, Channel::Peer, &named("n2"), &far.address, &request, LIMIT).await.unwrap();
+            assert_eq!(answer, request + 1);
         }
         let kept = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
         let again = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_died_without_a_word_resets_its_connections_once_it_is_back() {
+    async fn a_node_that_was_killed_resets_its_connections_once_it_is_back() {
         let cluster = Arc::new(Cluster::new("grove"));
         let near = cluster.node("n1");
         let life = tokio::runtime::Runtime::new().unwrap();
@@ -488,7 +488,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_their_bound() {
-        let rests: Vec<u128> = [0, 1, 2, 3, u32::MAX].map(rest).iter().map(Duration::as_millis).collect();
-        assert_eq!(rests, [50, 100, 200, 200, 200]);
+        let pauses: Vec<u128> = [0, 1, 2, 3, u32::MAX].map(backoff).iter().map(Duration::as_millis).collect();
+        assert_eq!(pauses, [50, 100, 200, 200, 200]);
     }
 }

@@ -22,9 +22,9 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
 
 use super::Credentials;
-use super::affiliation::Meeting;
-use super::greeting::{self, Stated};
-use super::handshakes::{Handshake, Handshakes, SessionTurns};
+use super::affiliation::ConnectionEnds;
+use super::handshake_limits::{HandshakeLimiter, HandshakePermit, SessionPacer};
+use super::id_exchange::{self, PeerCluster};
 use crate::threads::Pool;
 
 /// A stream that a peer opened, after its channel byte.
@@ -72,7 +72,7 @@ pub async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let server = Server { credentials, tuning, streams, stop: stop.clone(), tasks: tasks.clone() };
-    let (handshakes, mut turns) = (Handshakes::default(), SessionTurns::default());
+    let (handshakes, mut pacer) = (HandshakeLimiter::default(), SessionPacer::default());
     loop {
         let incoming = tokio::select! {
             biased;
@@ -80,9 +80,9 @@ pub async fn serve(
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { break };
-        let Some((incoming, counted)) = handshakes.admit(incoming) else { continue };
+        let Some((incoming, permit)) = handshakes.admit(incoming) else { continue };
         let purpose = Purpose::of(&incoming);
-        let wait = if purpose == Some(Purpose::Session) { turns.take(Instant::now()) } else { Some(Duration::ZERO) };
+        let wait = if purpose == Some(Purpose::Session) { pacer.take(Instant::now()) } else { Some(Duration::ZERO) };
         let Some(wait) = wait else {
             // QUIC repeats the packet. After a refusal, the runner would look for a detour at once.
             incoming.ignore();
@@ -92,11 +92,11 @@ pub async fn serve(
         // Quinn drives a connection on the runtime that accepts it.
         let is_urgent = purpose.is_some_and(Purpose::is_urgent);
         let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
-        tasks.spawn_on(server.clone().connection(incoming, counted, wait).instrument(span), &threads);
+        tasks.spawn_on(server.clone().connection(incoming, permit, wait).instrument(span), &threads);
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
     tasks.close();
-    if timeout(GOODBYE, tasks.wait()).await.is_err() {
+    if timeout(SHUTDOWN_LIMIT, tasks.wait()).await.is_err() {
         info!("connections were still busy when the transport stopped");
     }
 }
@@ -116,22 +116,22 @@ struct Caller {
     peer: PeerName,
     purpose: Option<Purpose>,
     connection: Connection,
-    stated: watch::Sender<Stated>,
+    peer_cluster: watch::Sender<PeerCluster>,
 }
 
 impl<S: Streams> Server<S> {
-    async fn connection(self, incoming: Incoming, counted: Handshake, wait: Duration) {
+    async fn connection(self, incoming: Incoming, permit: HandshakePermit, wait: Duration) {
         if !wait.is_zero() {
             sleep(wait).await;
         }
         let (purpose, identity) = (Purpose::of(&incoming), self.credentials.now());
         let Some(connection) = handshake(incoming, &identity, &self.tuning).await else { return };
-        drop(counted);
-        let Some(peer) = welcome(&connection, purpose, identity.cluster()) else { return };
+        drop(permit);
+        let Some(peer) = authenticate(&connection, purpose, identity.cluster()) else { return };
         if peer.node().is_none() {
             connection.set_send_window(CLIENT_SEND_WINDOW);
         }
-        let stated = watch::Sender::<Stated>::default();
+        let peer_cluster = watch::Sender::<PeerCluster>::default();
         loop {
             let opened = tokio::select! {
                 biased;
@@ -143,25 +143,32 @@ impl<S: Streams> Server<S> {
                 Err(lost) => return debug!(%peer, why = quic::describe(&lost), "connection ended"),
             };
             let stream = (FrameWriter::on(&connection, send), FrameReader::new(receive));
-            let caller = Caller { peer: peer.clone(), purpose, connection: connection.clone(), stated: stated.clone() };
-            let handing_on = self.clone().hand_on(caller, stream);
-            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(handing_on).in_current_span());
+            let caller = Caller {
+                peer: peer.clone(),
+                purpose,
+                connection: connection.clone(),
+                peer_cluster: peer_cluster.clone(),
+            };
+            let dispatching = self.clone().dispatch(caller, stream);
+            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(dispatching).in_current_span());
         }
     }
 
-    async fn hand_on(self, caller: Caller, (writer, mut reader): (FrameWriter, FrameReader)) {
-        let (Caller { peer, purpose, connection, stated }, affiliation) = (caller, self.credentials.affiliation());
+    async fn dispatch(self, caller: Caller, (writer, mut reader): (FrameWriter, FrameReader)) {
+        let (Caller { peer, purpose, connection, peer_cluster }, affiliation) =
+            (caller, self.credentials.affiliation());
         let channel = match timeout(FIRST_BYTE, reader.channel()).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(FrameError::UnknownChannel(greeting::MARK))) if peer.node().is_some() => {
-                let meeting =
-                    Meeting { own: self.credentials.now().name().clone(), peer: peer.name, has_dialled: false };
-                return Box::pin(greeting::answer(affiliation, meeting, &connection, (writer, reader), &stated)).await;
+            Ok(Err(FrameError::UnknownChannel(id_exchange::MARK))) if peer.node().is_some() => {
+                let ends =
+                    ConnectionEnds { own: self.credentials.now().name().clone(), peer: peer.name, has_dialled: false };
+                return Box::pin(id_exchange::respond(affiliation, ends, &connection, (writer, reader), &peer_cluster))
+                    .await;
             }
             Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
             Err(_) => return debug!(%peer, "a stream sent no request"),
         };
-        if greeting::admit(affiliation, channel, &connection, &stated).await {
+        if id_exchange::admit(affiliation, channel, &connection, &peer_cluster).await {
             self.streams.serve(IncomingStream { peer, channel, purpose, reader, writer, connection }).await;
         }
     }
@@ -189,7 +196,7 @@ async fn handshake(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> 
 }
 
 /// Returns the peer's name if the peer may connect. Otherwise this closes the connection with the reason.
-fn welcome(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> Option<PeerName> {
+fn authenticate(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> Option<PeerName> {
     let named = PeerName::of(connection);
     let reason = match (quic::other_version(connection), &named) {
         (Some(versions), _) => versions,
@@ -214,7 +221,7 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 /// Time from opening a stream to its first byte, which every peer sends at once.
 const FIRST_BYTE: Duration = Duration::from_secs(5);
 /// Time for the tasks of connections to end after they were closed.
-const GOODBYE: Duration = Duration::from_secs(1);
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -266,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_of_another_version_is_told_which_versions_meet_and_nothing_it_says_is_read() {
+    async fn a_peer_of_another_version_is_refused_with_both_versions_and_its_streams_are_not_read() {
         let cluster = Cluster::new("grove");
         let mut node = cluster.node("n1");
         let near = cluster.dialler("n2");
@@ -280,12 +287,12 @@ mod tests {
             quic::dial(&endpoint, &node.address, &server_name, LIMIT).await
         };
         let connection = dial("pando/3").await.unwrap();
-        let said = async {
+        let written = async {
             let (mut writer, _) = frames::open(&connection, Channel::Peer).await?;
             writer.send(&7u32).await
         };
         // The write may fail, depending on how soon the refusal arrives.
-        _ = said.await;
+        _ = written.await;
         let closed = timeout(LIMIT, connection.closed()).await.unwrap();
         let told = quic::describe(&closed);
         assert!(quic::is_refusal(&closed), "{closed}");

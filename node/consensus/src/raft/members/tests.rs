@@ -23,7 +23,7 @@ async fn a_node_whose_addition_was_never_committed_still_counts_as_empty() {
     let (vote, log_id) = (Vote { leader_id, committed: true }, LogId { leader_id, index: 0 });
     let addition = Membership::new(vec![[1].into()], BTreeMap::from([old.member(), new.member()])).unwrap();
     let entries = vec![Entry { log_id, payload: EntryPayload::Membership(addition) }];
-    let has_data = async || meet(&old.peers, &new.name, &new.address).await.unwrap().initialised;
+    let has_data = async || introduce_new_member(&old.peers, &new.name, &new.address).await.unwrap().initialised;
 
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
     new.raft.append_entries(append).await.unwrap().unwrap();
@@ -61,12 +61,12 @@ async fn a_configured_voter_that_is_no_member_is_told_that_the_cluster_exists() 
     let cluster = Cluster::new("grove");
     let [leader] = TestVoter::led_by_first(&cluster).await;
     let removed = TestVoter::start(&cluster, 2).await;
-    assert!(!removed.service.evidence.is_there());
+    assert!(!removed.service.evidence.cluster_exists());
     let _task = start_task(&leader, [(removed.name.clone(), removed.address.clone())].into());
-    let told = async {
-        while !removed.service.evidence.is_there() {
+    let announced = async {
+        while !removed.service.evidence.cluster_exists() {
             sleep(PAUSE).await;
         }
     };
-    timeout(LIMIT, told).await.expect("it could begin a second cluster");
+    timeout(LIMIT, announced).await.expect("it could begin a second cluster");
 }

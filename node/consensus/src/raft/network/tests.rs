@@ -53,7 +53,7 @@ async fn an_append_stream_may_idle_but_not_owe_an_answer() {
 }
 
 #[tokio::test]
-async fn what_is_committed_goes_with_the_next_entries_or_soon_alone() {
+async fn the_commit_index_goes_with_the_next_entries_or_soon_alone() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     let of = |entries: u64| {
@@ -73,7 +73,7 @@ async fn what_is_committed_goes_with_the_next_entries_or_soon_alone() {
 }
 
 #[tokio::test]
-async fn an_empty_append_is_held_if_heartbeats_tell_what_is_committed() {
+async fn an_empty_append_is_held_if_heartbeats_carry_the_commit_index() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     link.deadlines.heartbeats_carry_commits = true;
@@ -86,8 +86,8 @@ async fn an_empty_append_is_held_if_heartbeats_tell_what_is_committed() {
     follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
     assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
     requests.send(heartbeat()).await.unwrap();
-    let told = timeout(COMMIT_WAITS * 20, follower.reader.expect::<wire::AppendHeader>()).await;
-    assert!(told.is_err(), "the next heartbeat tells it");
+    let sent = timeout(COMMIT_WAITS * 20, follower.reader.expect::<wire::AppendHeader>()).await;
+    assert!(sent.is_err(), "the next heartbeat tells it");
 }
 
 #[tokio::test]
@@ -187,7 +187,7 @@ async fn a_snapshot_ends_without_progress_and_when_it_is_cancelled() {
 }
 
 #[test]
-fn deadlines_follow_the_longest_election_and_heartbeats_that_come_often_tell_what_is_committed() {
+fn deadlines_follow_the_longest_election_and_frequent_heartbeats_carry_the_commit_index() {
     let [lan, wan] = [(50, 300), (500, 3_000)]
         .map(|(heartbeat, election)| Deadlines::of(Duration::from_millis(heartbeat), Duration::from_millis(election)));
     assert_eq!((lan.open, lan.silence), (Duration::from_millis(400), SHORTEST_SILENCE));

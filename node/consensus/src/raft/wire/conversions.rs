@@ -13,7 +13,7 @@ use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use super::super::sealed::Sealed;
 use super::super::types::{self, RaftId, Types, Voter};
 use super::{
-    AppendAnswer, AppendHeader, Ballot, Entry, LogId, Membership, Payload, RaftMember, Senseless, SnapshotHeader,
+    AppendAnswer, AppendHeader, Ballot, Entry, InvalidMessage, LogId, Membership, Payload, RaftMember, SnapshotHeader,
     SnapshotMeta, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
 };
 
@@ -69,16 +69,16 @@ pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Ve
 }
 
 /// Decodes the entry in the body of a frame.
-pub fn entry_in(body: &[u8]) -> Result<types::Entry, Senseless> {
-    let said = |error: CodecError| Senseless(error.to_string());
-    let Entry { log_id, payload } = codec::decode::<Entry, FRAME_LIMIT>(body).map_err(said)?;
+pub fn entry_in(body: &[u8]) -> Result<types::Entry, InvalidMessage> {
+    let invalid = |error: CodecError| InvalidMessage(error.to_string());
+    let Entry { log_id, payload } = codec::decode::<Entry, FRAME_LIMIT>(body).map_err(invalid)?;
     let payload = match payload {
         Payload::Blank => EntryPayload::Blank,
         Payload::Batch(batch) => {
-            let id = codec::encode::<FRAME_LIMIT>(&log_id).map_err(said)?;
+            let id = codec::encode::<FRAME_LIMIT>(&log_id).map_err(invalid)?;
             let sealed = body[1..].strip_prefix(&id[1..]).and_then(|rest| Sealed::received(body[0], rest, batch));
             EntryPayload::Normal(
-                sealed.ok_or_else(|| Senseless("a number that takes more bytes than it needs".into()))?,
+                sealed.ok_or_else(|| InvalidMessage("a number that takes more bytes than it needs".into()))?,
             )
         }
         Payload::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
@@ -96,14 +96,14 @@ impl From<&types::Membership> for Membership {
     }
 }
 impl TryFrom<Membership> for types::Membership {
-    type Error = Senseless;
-    fn try_from(Membership { configs, nodes }: Membership) -> Result<Self, Senseless> {
+    type Error = InvalidMessage;
+    fn try_from(Membership { configs, nodes }: Membership) -> Result<Self, InvalidMessage> {
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Self::default());
         }
         let nodes: BTreeMap<RaftId, Voter> =
             nodes.into_iter().map(|(id, RaftMember { name, address })| (id, Voter { name, address })).collect();
-        Self::new(configs, nodes).map_err(|error| Senseless(error.to_string()))
+        Self::new(configs, nodes).map_err(|error| InvalidMessage(error.to_string()))
     }
 }
 
@@ -189,9 +189,10 @@ pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String
 }
 
 /// The header of an append to the voter `to`.
-pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Result<AppendHeader, Senseless> {
+pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Result<AppendHeader, InvalidMessage> {
     let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
-    let count = u32::try_from(entries.len()).map_err(|_| Senseless(format!("{} entries at once", entries.len())))?;
+    let count =
+        u32::try_from(entries.len()).map_err(|_| InvalidMessage(format!("{} entries at once", entries.len())))?;
     Ok(AppendHeader {
         to,
         vote: (*vote).into(),
@@ -225,7 +226,7 @@ impl SnapshotHeader {
     }
 
     /// Returns the leader's vote and the metadata of the snapshot. This fails if the membership is invalid.
-    pub fn into_parts(self) -> Result<(types::Vote, SnapshotMeta), Senseless> {
+    pub fn into_parts(self) -> Result<(types::Vote, SnapshotMeta), InvalidMessage> {
         let Self { vote, last, membership_at, membership } = self;
         let last_membership = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
         Ok((vote.into(), SnapshotMeta { last_log_id: last.map(Into::into), last_membership }))
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_follower_took_in_is_opened_once_and_what_the_leader_wrote_from_its_bytes() {
+    fn a_follower_reuses_its_decoded_batch_once_and_the_leader_decodes_its_own_bytes() {
         let batch = Batch { stamp: Stamp { at: Duration::from_secs(5), wall: 7 }, commands: vec![Command::Tick; 3] };
         let sealed = Sealed::new(&batch).unwrap();
         assert!(!sealed.is_open());
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_whose_place_is_not_written_as_short_as_it_can_be_is_senseless() {
+    fn an_entry_with_an_overlong_encoding_of_its_id_is_invalid() {
         let batch = Sealed::new(&Batch { stamp: Stamp { at: Duration::ZERO, wall: 7 }, commands: vec![] }).unwrap();
         let entry = types::Entry { log_id: log_id(5), payload: EntryPayload::Normal(batch) };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_without_its_voters_is_senseless() {
+    fn a_membership_without_its_voters_is_invalid() {
         let broken = Membership { configs: vec![BTreeSet::from([1])], nodes: BTreeMap::new() };
         assert!(types::Membership::try_from(broken).is_err());
     }

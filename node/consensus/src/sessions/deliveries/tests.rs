@@ -47,18 +47,18 @@ async fn with_worker(plane: &Plane) -> SessionId {
 }
 
 #[test]
-fn a_runner_is_told_of_what_it_has_not_in_words_of_all_that_came_meanwhile_and_of_nothing_twice() {
+fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
     simulated(async {
         let plane = Plane::start();
         let session = with_worker(&plane).await;
         for sequence in 2..=4 {
             send(&plane, sequence).await;
         }
-        let (say, messages) = mpsc::channel(8);
-        let (answer, mut hear) = mpsc::channel(1);
+        let (to_leader, messages) = mpsc::channel(8);
+        let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
         let mut next = async || {
-            let message = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
+            let message = tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
             match message {
                 Some(LeaderWord::Hands { session: of, hands }) if of == session => {
                     hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
@@ -66,14 +66,14 @@ fn a_runner_is_told_of_what_it_has_not_in_words_of_all_that_came_meanwhile_and_o
                 other => panic!("{other:?} instead of messages"),
             }
         };
-        say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        to_leader.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 5).await;
         send(&plane, 6).await;
         assert_eq!(next().await, [2, 3], "the first it has");
         assert_eq!(next().await, [4, 5], "what came while that was not taken goes together");
         plane.lead_again();
-        say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        to_leader.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 7).await;
         assert_eq!(next().await, [6], "whoever leads, what was told is told");
@@ -87,19 +87,19 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
         let session = with_worker(&plane).await;
         let messages = vec![NewMessage::of(vec![0; 300_000]); 5];
         write(&plane, 2, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
-        let (say, messages) = mpsc::channel(8);
-        let (answer, mut hear) = mpsc::channel(1);
+        let (to_leader, messages) = mpsc::channel(8);
+        let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
         let mut sent = async || {
             let mut numbers = Vec::new();
             while let Ok(Some(LeaderWord::Hands { hands, .. })) =
-                tokio::time::timeout(Duration::from_secs(1), hear.recv()).await
+                tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await
             {
                 numbers.extend(hands.iter().map(|hand| hand.number));
             }
             numbers
         };
-        say.send(RunnerWord::Holds { session, hand: 1, window: Some(800_000) }).await.unwrap();
+        to_leader.send(RunnerWord::Holds { session, hand: 1, window: Some(800_000) }).await.unwrap();
         assert_eq!(sent().await, [2, 3], "the message from an earlier stream counts too");
         let observation = Observation::Settled(vec![Settlement { hand: 2, word: Word::Done { reply: None } }]);
         plane
@@ -113,17 +113,18 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
 }
 
 #[test]
-fn a_runner_that_knows_the_rules_hears_their_version_once_before_its_messages() {
+fn a_runner_that_knows_the_rules_gets_their_version_once_before_its_messages() {
     simulated(async {
         let plane = Plane::start();
         let session = with_worker(&plane).await;
         let knows = Command::NodeKnows { node: node(), session, rules: RULES, enforces: None };
         plane.control.propose(knows).await.unwrap().unwrap();
-        let (say, messages) = mpsc::channel(8);
-        let (answer, mut hear) = mpsc::channel(1);
+        let (to_leader, messages) = mpsc::channel(8);
+        let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
-        let mut next = async || tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
-        say.send(RunnerWord::Holds { session, hand: 0, window: None }).await.unwrap();
+        let mut next =
+            async || tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
+        to_leader.send(RunnerWord::Holds { session, hand: 0, window: None }).await.unwrap();
         send(&plane, 2).await;
         assert_eq!(next().await, Some(LeaderWord::Rules(RULES)));
         assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));

@@ -16,11 +16,11 @@ async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWo
         plane.lease_task.beat((node(), session), number, Duration::ZERO, answer.clone());
         tokio::time::sleep(BEAT).await;
     }
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     while let Ok(message) = answers.try_recv() {
-        heard.push(message);
+        received.push(message);
     }
-    heard
+    received
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
         let answers = beat(&plane, session, LEASE * 3).await;
         assert_eq!(answers.len(), 30);
         tokio::time::sleep(LEASE - BEAT).await;
-        assert!(plane.stands(session));
+        assert!(plane.has_session(session));
         tokio::time::sleep(MARGIN + BEAT).await;
-        assert!(!plane.stands(session));
+        assert!(!plane.has_session(session));
         assert_eq!(plane.ends_proposed(), 1);
     });
 }
@@ -60,15 +60,15 @@ fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_ans
 }
 
 #[test]
-fn a_session_whose_grant_nobody_heard_of_ends_like_any_other() {
+fn a_session_whose_grant_was_never_reported_ends_like_any_other() {
     simulated(async {
         let plane = Plane::start();
         tokio::time::sleep(BEAT).await;
         let session = plane.grant(1).await;
         tokio::time::sleep(LEASE).await;
-        assert!(plane.stands(session));
+        assert!(plane.has_session(session));
         tokio::time::sleep(MARGIN + BEAT * 2).await;
-        assert!(!plane.stands(session));
+        assert!(!plane.has_session(session));
     });
 }
 
@@ -85,7 +85,7 @@ fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
 }
 
 #[test]
-fn the_age_of_a_lease_is_told_while_it_stands_and_this_node_leads() {
+fn the_age_of_a_lease_is_known_until_its_session_ends() {
     simulated(async {
         let plane = Plane::start();
         let session = plane.grant(1).await;
@@ -111,7 +111,7 @@ fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_ag
         assert!((10..40).contains(&plane.ends_proposed()), "{}", plane.ends_proposed());
         plane.commits.store(true, Ordering::Relaxed);
         tokio::time::sleep(BEAT).await;
-        assert!(!plane.stands(session));
+        assert!(!plane.has_session(session));
     });
 }
 
@@ -123,9 +123,9 @@ fn a_new_leadership_gives_every_session_a_full_lease() {
         tokio::time::sleep(LEASE).await;
         plane.lead_again();
         tokio::time::sleep(LEASE).await;
-        assert!(plane.stands(session));
+        assert!(plane.has_session(session));
         tokio::time::sleep(MARGIN + BEAT).await;
-        assert!(!plane.stands(session));
+        assert!(!plane.has_session(session));
     });
 }
 
@@ -134,12 +134,12 @@ fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back
     simulated(async {
         let plane = Plane::start();
         let session = plane.grant(1).await;
-        plane.set_followed(false);
+        plane.set_quorum(false);
         tokio::time::sleep(LEASE * 10).await;
-        plane.set_followed(true);
+        plane.set_quorum(true);
         tokio::time::sleep(LEASE - BEAT).await;
         assert_eq!(plane.ends_proposed(), 0);
         tokio::time::sleep(MARGIN + BEAT * 2).await;
-        assert!(!plane.stands(session));
+        assert!(!plane.has_session(session));
     });
 }

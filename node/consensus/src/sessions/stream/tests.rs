@@ -12,16 +12,16 @@ use super::super::fixture::{Plane, node, request, simulated};
 use super::*;
 
 struct Runner {
-    say: mpsc::Sender<RunnerWord>,
-    hear: mpsc::Receiver<LeaderWord>,
+    to_leader: mpsc::Sender<RunnerWord>,
+    from_leader: mpsc::Receiver<LeaderWord>,
     session: SessionId,
 }
 
 impl Runner {
     /// A runner with a session, on whose node one child was placed.
     async fn start(plane: &Plane) -> (Self, Desired) {
-        let (say, messages) = mpsc::channel(64);
-        let (answer, hear) = mpsc::channel(64);
+        let (to_leader, messages) = mpsc::channel(64);
+        let (answer, from_leader) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
             node(),
             false,
@@ -30,25 +30,25 @@ impl Runner {
             plane.control.clone(),
             plane.lease_task.clone(),
         )));
-        let mut runner = Self { say, hear, session: SessionId(0) };
-        runner.say.send(RunnerWord::Ask(request(1))).await.unwrap();
-        let LeaderWord::Granted { nonce: 1, session } = runner.heard().await else { panic!("not granted") };
+        let mut runner = Self { to_leader, from_leader, session: SessionId(0) };
+        runner.to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
+        let LeaderWord::Granted { nonce: 1, session } = runner.receive().await else { panic!("not granted") };
         runner.session = session;
-        assert!(matches!(runner.heard().await, LeaderWord::Desired(desired) if desired.run.is_empty()));
+        assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.run.is_empty()));
         let change = Change::Apply(one_child());
         let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        let LeaderWord::Desired(desired) = runner.heard().await else { panic!("not told") };
+        let LeaderWord::Desired(desired) = runner.receive().await else { panic!("not told") };
         assert_eq!(desired.run.len(), 1);
         (runner, desired)
     }
 
-    async fn heard(&mut self) -> LeaderWord {
-        tokio::time::timeout(Duration::from_secs(60), self.hear.recv()).await.expect("silent").expect("ended")
+    async fn receive(&mut self) -> LeaderWord {
+        tokio::time::timeout(Duration::from_secs(60), self.from_leader.recv()).await.expect("silent").expect("ended")
     }
 
     async fn observe(&self, number: u64, observation: Observation) {
-        self.say.send(RunnerWord::Observe { session: self.session, number, observation }).await.unwrap();
+        self.to_leader.send(RunnerWord::Observe { session: self.session, number, observation }).await.unwrap();
     }
 }
 
@@ -70,28 +70,28 @@ fn exited(desired: &Desired) -> Observation {
 }
 
 #[test]
-fn what_an_observation_led_to_is_told_before_that_it_is_applied() {
+fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         runner.observe(1, exited(&first)).await;
-        let LeaderWord::Desired(next) = runner.heard().await else { panic!("not told what to run next") };
+        let LeaderWord::Desired(next) = runner.receive().await else { panic!("not told what to run next") };
         assert!(next.run[0].incarnation > first.run[0].incarnation);
-        assert_eq!(runner.heard().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
     });
 }
 
 #[test]
-fn an_observation_that_the_rules_choke_on_does_not_block_those_that_follow() {
+fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
-        plane.chokes.store(true, Ordering::Relaxed);
+        plane.panics_on_exit.store(true, Ordering::Relaxed);
         runner.observe(1, exited(&first)).await;
-        assert_eq!(runner.heard().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
         let (path, incarnation) = (first.run[0].path.clone(), first.run[0].incarnation);
         runner.observe(2, Observation::Started { path, incarnation, pid: 5, is_ready: false }).await;
-        assert_eq!(runner.heard().await, LeaderWord::Applied { session: runner.session, through: 2 });
+        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 2 });
     });
 }
 
@@ -100,8 +100,8 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
     simulated(async {
         let plane = Plane::start();
         plane.proves.store(false, Ordering::Relaxed);
-        let (say, messages) = mpsc::channel(64);
-        let (answer, mut hear) = mpsc::channel(64);
+        let (to_leader, messages) = mpsc::channel(64);
+        let (answer, mut from_leader) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
             node(),
             false,
@@ -111,16 +111,16 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
             plane.lease_task.clone(),
         )));
         for nonce in 1..=20 {
-            say.send(RunnerWord::Ask(request(nonce))).await.unwrap();
+            to_leader.send(RunnerWord::Ask(request(nonce))).await.unwrap();
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(plane.grants_proposed(), [0; 0]);
         plane.proves.store(true, Ordering::Relaxed);
         // Two requests arrive before the proof, so the second replaces the first.
-        say.send(RunnerWord::Ask(request(21))).await.unwrap();
-        say.send(RunnerWord::Ask(request(22))).await.unwrap();
-        let heard = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
-        assert!(matches!(heard, Some(LeaderWord::Granted { nonce: 22, .. })), "{heard:?}");
+        to_leader.send(RunnerWord::Ask(request(21))).await.unwrap();
+        to_leader.send(RunnerWord::Ask(request(22))).await.unwrap();
+        let received = tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
+        assert!(matches!(received, Some(LeaderWord::Granted { nonce: 22, .. })), "{received:?}");
         assert_eq!(plane.grants_proposed(), [22]);
     });
 }
@@ -129,7 +129,7 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
 fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
     simulated(async {
         let plane = Plane::start();
-        let (say, messages) = mpsc::channel(64);
+        let (to_leader, messages) = mpsc::channel(64);
         let (answer, _hear) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
             node(),
@@ -139,7 +139,7 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
             plane.control.clone(),
             plane.lease_task.clone(),
         )));
-        say.send(RunnerWord::Ask(request(1))).await.unwrap();
+        to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -148,21 +148,21 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
 }
 
 #[test]
-fn a_word_about_another_session_has_the_state_told_for_that_one() {
+fn a_message_about_another_session_gets_the_desired_state_of_that_session() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let second = plane.grant(2).await;
         let holds = |session| RunnerWord::Holds { session, hand: 0, window: None };
-        runner.say.send(holds(second)).await.unwrap();
-        assert!(matches!(runner.heard().await, LeaderWord::Desired(desired) if desired.session == second));
-        runner.say.send(holds(first.session)).await.unwrap();
-        assert_eq!(runner.heard().await, LeaderWord::Desired(first));
+        runner.to_leader.send(holds(second)).await.unwrap();
+        assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.session == second));
+        runner.to_leader.send(holds(first.session)).await.unwrap();
+        assert_eq!(runner.receive().await, LeaderWord::Desired(first));
     });
 }
 
 #[test]
-fn what_is_said_again_while_it_is_under_way_is_proposed_once_and_again_after_it_failed() {
+fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
@@ -179,7 +179,7 @@ fn what_is_said_again_while_it_is_under_way_is_proposed_once_and_again_after_it_
         plane.stalls.send_replace(false);
         runner.observe(4, started.clone()).await;
         for through in 1..=4 {
-            assert_eq!(runner.heard().await, applied(through));
+            assert_eq!(runner.receive().await, applied(through));
         }
         assert_eq!(plane.observations_proposed(), [1, 2, 3, 4]);
 
@@ -194,26 +194,26 @@ fn what_is_said_again_while_it_is_under_way_is_proposed_once_and_again_after_it_
             runner.observe(number, started.clone()).await;
         }
         for through in 5..=7 {
-            assert_eq!(runner.heard().await, applied(through));
+            assert_eq!(runner.receive().await, applied(through));
         }
         assert_eq!(plane.observations_proposed(), [1, 2, 3, 4, 5, 6, 7, 5, 6, 7]);
     });
 }
 
 #[test]
-fn what_is_said_of_messages_waits_for_room_and_the_runner_is_told_what_to_run_meanwhile() {
+fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, _) = Runner::start(&plane).await;
-        let room = plane.control.mail.settled_room(u64::MAX).await;
+        let permit = plane.control.mail.reserve_for_settlements(u64::MAX).await;
         runner.observe(1, Observation::Settled(Vec::new())).await;
         let change = Change::Delete("t".parse().unwrap());
         let write = Write { client: ClientId(1), sequence: 2, lowest_unanswered: 2, change, by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        assert!(matches!(runner.heard().await, LeaderWord::Desired(_)));
+        assert!(matches!(runner.receive().await, LeaderWord::Desired(_)));
         assert_eq!(plane.observations_proposed(), [0; 0]);
-        drop(room);
-        assert_eq!(runner.heard().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        drop(permit);
+        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
     });
 }
 
@@ -223,8 +223,8 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
     simulated(async {
         let plane = Plane::start();
         let (first, _) = Runner::start(&plane).await;
-        let (say, messages) = mpsc::channel(64);
-        let (answer, mut hear) = mpsc::channel(64);
+        let (to_leader, messages) = mpsc::channel(64);
+        let (answer, mut from_leader) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
             node(),
             false,
@@ -237,9 +237,9 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         let mut refused = 0;
         for number in 0..30 {
             plane.lease_task.beat((node(), first.session), number, Duration::ZERO, answers.clone());
-            say.send(RunnerWord::Ask(request(100 + number / 5))).await.unwrap();
+            to_leader.send(RunnerWord::Ask(request(100 + number / 5))).await.unwrap();
             tokio::time::sleep(BEAT).await;
-            while let Ok(message) = hear.try_recv() {
+            while let Ok(message) = from_leader.try_recv() {
                 assert!(
                     matches!(&message, LeaderWord::Refused { why, .. } if why.contains("another process runs as n1")),
                     "{message:?}"
@@ -253,7 +253,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         );
         assert_eq!(plane.grants_proposed(), [1]);
         for _ in 0..4 {
-            say.send(RunnerWord::Ask(request(200))).await.unwrap();
+            to_leader.send(RunnerWord::Ask(request(200))).await.unwrap();
             tokio::time::sleep(BEAT).await;
         }
         let granted = plane.grants_proposed();
@@ -266,8 +266,8 @@ fn a_lease_that_a_stalled_leader_has_extended_is_not_taken_for_a_second_process(
     simulated(async {
         let plane = Plane::start();
         let _dead = Runner::start(&plane).await;
-        let (say, messages) = mpsc::channel(64);
-        let (answer, mut hear) = mpsc::channel(64);
+        let (to_leader, messages) = mpsc::channel(64);
+        let (answer, mut from_leader) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
             node(),
             false,
@@ -277,12 +277,12 @@ fn a_lease_that_a_stalled_leader_has_extended_is_not_taken_for_a_second_process(
             plane.lease_task.clone(),
         )));
         for _ in 0..3 {
-            say.send(RunnerWord::Ask(request(100))).await.unwrap();
+            to_leader.send(RunnerWord::Ask(request(100))).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
             // No task runs during this jump, as on a machine that is overloaded.
             tokio::time::advance(plane.lease_task.lease / 2).await;
         }
-        while let Ok(message) = hear.try_recv() {
+        while let Ok(message) = from_leader.try_recv() {
             assert!(!matches!(message, LeaderWord::Refused { .. }), "{message:?}");
         }
     });

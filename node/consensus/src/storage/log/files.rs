@@ -111,10 +111,10 @@ impl LogFiles {
         }
     }
 
-    /// The error for a failed write, with the folder in its message. `told` is the error that the flush thread has
+    /// The error for a failed write, with the folder in its message. `reported` is the error that the flush thread has
     /// reported for this write.
-    pub(super) fn failure(&mut self, told: Option<io::Error>) -> io::Error {
-        let first = self.fail(told.unwrap_or_else(|| io::Error::other("the write was given up")));
+    pub(super) fn failure(&mut self, reported: Option<io::Error>) -> io::Error {
+        let first = self.fail(reported.unwrap_or_else(|| io::Error::other("the write was given up")));
         let copy = io::Error::new(first.kind(), first.to_string());
         if first.kind() == io::ErrorKind::InvalidInput && !damage::is_from_the_system(first) {
             return self.contradiction(format!("a change by Raft does not fit its records ({copy})")).into();

@@ -53,9 +53,9 @@ impl Tail {
         let skipped = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
-            let has_room = bytes < limit;
+            let is_below_limit = bytes < limit;
             bytes += weight(entry);
-            has_room && entry.log_id.index < to
+            is_below_limit && entry.log_id.index < to
         };
         Some(self.entries.iter().skip(skipped).take_while(fits).cloned().collect())
     }

@@ -45,7 +45,7 @@ impl StorageThread {
         let ((jobs, queue), files) = (unbounded_channel(), Arc::new(Mutex::new(files)));
         let (shared, mut thread) = (files.clone(), None);
         match played::surroundings() {
-            Some(played) => drop(tokio::spawn(play(played, shared, queue))),
+            Some(played) => drop(tokio::spawn(simulate(played, shared, queue))),
             None => {
                 let builder = std::thread::Builder::new().name("pando-storage".into());
                 thread = Some(builder.spawn(move || work(&shared, queue))?);
@@ -134,7 +134,7 @@ fn work(files: &Mutex<LogFiles>, mut queue: UnboundedReceiver<StorageJob>) {
 
 /// Replaces the thread in a simulation. A change reaches the files only when its simulated sync ends, so a crash loses
 /// all unsynced changes.
-async fn play(played: &dyn Surroundings, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
+async fn simulate(played: &dyn Surroundings, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
     let mut jobs = Vec::new();
     while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
         let writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));

@@ -56,7 +56,7 @@ fn an_older_snapshot_never_replaces_a_newer_one() {
 }
 
 #[test]
-fn one_that_was_replaced_stays_readable() {
+fn a_replaced_snapshot_stays_readable() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path()).unwrap();
     let first = store.write(&header(8), &cluster(4)).unwrap();

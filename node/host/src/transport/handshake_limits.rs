@@ -21,10 +21,10 @@ const LONGEST_WAIT: Duration = Duration::from_millis(300);
 
 /// Counts the handshakes that are under way, by address.
 #[derive(Clone, Default)]
-pub(super) struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
+pub(super) struct HandshakeLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// The permit for one handshake. The handshake counts until the permit is dropped.
-pub(super) struct Handshake(Handshakes, IpAddr);
+pub(super) struct HandshakePermit(HandshakeLimiter, IpAddr);
 
 #[derive(Debug, PartialEq)]
 enum Denial {
@@ -32,9 +32,9 @@ enum Denial {
     Refuse,
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// Lets a caller begin its handshake, or else answers it.
-    pub(super) fn admit(&self, incoming: Incoming) -> Option<(Incoming, Handshake)> {
+    pub(super) fn admit(&self, incoming: Incoming) -> Option<(Incoming, HandshakePermit)> {
         match self.count(incoming.remote_address().ip(), incoming.remote_address_validated()) {
             Ok(handshake) => return Some((incoming, handshake)),
             Err(Denial::Retry) => drop(incoming.retry()),
@@ -43,7 +43,7 @@ impl Handshakes {
         None
     }
 
-    fn count(&self, address: IpAddr, is_proven: bool) -> Result<Handshake, Denial> {
+    fn count(&self, address: IpAddr, is_proven: bool) -> Result<HandshakePermit, Denial> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let all: usize = counts.values().sum();
         if all >= UNPROVEN && !is_proven {
@@ -53,11 +53,11 @@ impl Handshakes {
             return Err(Denial::Refuse);
         }
         *counts.entry(address).or_default() += 1;
-        Ok(Handshake(self.clone(), address))
+        Ok(HandshakePermit(self.clone(), address))
     }
 }
 
-impl Drop for Handshake {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count @ 2..) = counts.remove(&self.1) {
@@ -69,11 +69,11 @@ impl Drop for Handshake {
 /// Spaces out the handshakes of sessions. They run on the thread of Raft and the beats, and all runners dial a voter
 /// that has just started.
 #[derive(Default)]
-pub(super) struct SessionTurns {
+pub(super) struct SessionPacer {
     next: Option<Instant>,
 }
 
-impl SessionTurns {
+impl SessionPacer {
     /// How long a handshake must wait. It is `None` if the caller would give up before its handshake has ended.
     pub(super) fn take(&mut self, now: Instant) -> Option<Duration> {
         let turn = self.next.map_or(now, |next| next.max(now));
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_crowd_of_runners_gets_turns_and_the_rest_must_try_again() {
-        let (mut turns, now) = (SessionTurns::default(), Instant::now());
+        let (mut turns, now) = (SessionPacer::default(), Instant::now());
         let waits: Vec<_> = (0..1_000).filter_map(|_| turns.take(now)).collect();
         assert_eq!(waits, (0..100).map(|turn| SESSION_EVERY * turn).collect::<Vec<_>>());
         assert_eq!(turns.take(now + LONGEST_WAIT), Some(Duration::ZERO));
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn slow_handshakes_are_limited_and_one_host_cannot_take_all_of_them() {
-        let handshakes = Handshakes::default();
+        let handshakes = HandshakeLimiter::default();
         let begin = |host: u8, is_proven| handshakes.count([127, 0, 0, host].into(), is_proven);
         let fill = |host, is_proven| std::iter::from_fn(|| begin(host, is_proven).ok()).collect::<Vec<_>>();
         let mut held = fill(1, false);

@@ -20,18 +20,18 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::affiliation::{Affiliation, Card, Meeting};
+use super::affiliation::{Affiliation, Card, ConnectionEnds};
 
 /// The first byte of the stream of this exchange. No [`Channel`] has this number.
 pub(super) const MARK: u8 = 0x80;
 /// The time for a handshake to arrive, or for a new node to learn its cluster id. After it, the connection is closed.
 const LIMIT: Duration = Duration::from_secs(5);
 /// The peer has this long to read the last handshake, which makes it close the connection itself.
-const LAST_CARD: Duration = Duration::from_secs(1);
+const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 /// The cluster that the dialling side of a connection has named.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Stated {
+pub(super) enum PeerCluster {
     /// The peer has named no cluster. It is a client, or a node of a build without cluster ids.
     #[default]
     Nothing,
@@ -44,21 +44,21 @@ pub(super) type Updates = AbortOnDropHandle<()>;
 
 /// Exchanges handshakes with the node that was dialled. Returns `None` if its build has no cluster ids. Fails if the
 /// node belongs to another cluster or does not answer.
-pub(super) async fn greet(
+pub(super) async fn initiate(
     affiliation: &Affiliation,
-    meeting: Meeting,
+    ends: ConnectionEnds,
     connection: &Connection,
 ) -> Result<Option<Updates>, String> {
     let (send, receive) = connection.open_bi().await.map_err(|lost| quic::describe(&lost))?;
     let stream = (FrameWriter::on(connection, send), FrameReader::new(receive));
-    let mut greeting = Greeting::new(affiliation, meeting, stream);
+    let mut exchange = IdExchange::new(affiliation, ends, stream);
     let answer = timeout(LIMIT, async {
-        _ = greeting.writer.send_unchanged(&[MARK]).await;
-        greeting.tell().await;
-        greeting.reader.next::<Card>().await
+        _ = exchange.writer.send_unchanged(&[MARK]).await;
+        exchange.send_if_changed().await;
+        exchange.reader.next::<Card>().await
     });
     let theirs = match (answer.await, connection.close_reason()) {
-        (Ok(Ok(Some(card))), _) => card,
+        (Ok(Ok(Some(handshake))), _) => handshake,
         // Callers learn of a refusal from the connection itself.
         (_, Some(lost)) if quic::is_refusal(&lost) => return Ok(None),
         (_, Some(lost)) => return Err(quic::describe(&lost)),
@@ -67,30 +67,30 @@ pub(super) async fn greet(
         (Err(_), None) => return Err(format!("it did not name its cluster within {LIMIT:?}")),
     };
     affiliation
-        .meet(&greeting.meeting, &theirs)
+        .check_peer(&exchange.ends, &theirs)
         .inspect_err(|why| quic::close(connection, CloseCode::Unwelcome, why))?;
     let connection = connection.clone();
     Ok(Some(AbortOnDropHandle::new(tokio::spawn(async move {
-        if let Err(why) = greeting.follow(theirs, |_| {}).await {
-            close_after_last_card(&connection, &why).await;
+        if let Err(why) = exchange.follow(theirs, |_| {}).await {
+            close_after_delay(&connection, &why).await;
         }
     }))))
 }
 
-/// Answers the handshake of a dialling node, and records its cluster in `stated`.
-pub(super) async fn answer(
+/// Answers the handshake of a dialling node, and records its cluster in `peer_cluster`.
+pub(super) async fn respond(
     affiliation: &Affiliation,
-    meeting: Meeting,
+    ends: ConnectionEnds,
     connection: &Connection,
     stream: (FrameWriter, FrameReader),
-    stated: &watch::Sender<Stated>,
+    peer_cluster: &watch::Sender<PeerCluster>,
 ) {
-    let mut greeting = Greeting::new(affiliation, meeting, stream);
-    let Ok(Ok(theirs)) = timeout(LIMIT, greeting.reader.expect::<Card>()).await else {
+    let mut exchange = IdExchange::new(affiliation, ends, stream);
+    let Ok(Ok(theirs)) = timeout(LIMIT, exchange.reader.expect::<Card>()).await else {
         return quic::close(connection, CloseCode::Done, "the greeting did not arrive");
     };
-    if let Err(why) = greeting.follow(theirs, |now| _ = stated.send_replace(now)).await {
-        close_after_last_card(connection, &why).await;
+    if let Err(why) = exchange.follow(theirs, |now| _ = peer_cluster.send_replace(now)).await {
+        close_after_delay(connection, &why).await;
     }
 }
 
@@ -102,21 +102,21 @@ pub(super) async fn admit(
     affiliation: &Affiliation,
     channel: Channel,
     connection: &Connection,
-    stated: &watch::Sender<Stated>,
+    peer_cluster: &watch::Sender<PeerCluster>,
 ) -> bool {
     let is_raft = matches!(channel, Channel::RaftAppend | Channel::RaftCall);
     let is_request = channel == Channel::Client;
-    let decided = || match *stated.borrow() {
-        Stated::Nothing => Some(true),
-        Stated::Foreign => Some(false),
-        Stated::Cluster(theirs) => {
+    let decided = || match *peer_cluster.borrow() {
+        PeerCluster::Nothing => Some(true),
+        PeerCluster::Foreign => Some(false),
+        PeerCluster::Cluster(theirs) => {
             (is_raft || (is_request && theirs.is_none()) || theirs == affiliation.id()).then_some(true)
         }
     };
     if let Some(is_admitted) = decided() {
         return is_admitted;
     }
-    let (mut ours, mut theirs) = (affiliation.watch(), stated.subscribe());
+    let (mut ours, mut theirs) = (affiliation.watch(), peer_cluster.subscribe());
     let waited = timeout(LIMIT, async {
         loop {
             if let Some(is_admitted) = decided() {
@@ -136,45 +136,45 @@ pub(super) async fn admit(
     })
 }
 
-async fn close_after_last_card(connection: &Connection, why: &str) {
-    _ = timeout(LAST_CARD, connection.closed()).await;
+async fn close_after_delay(connection: &Connection, why: &str) {
+    _ = timeout(CLOSE_DELAY, connection.closed()).await;
     quic::close(connection, CloseCode::Unwelcome, why);
 }
 
-struct Greeting {
+struct IdExchange {
     affiliation: Affiliation,
-    meeting: Meeting,
+    ends: ConnectionEnds,
     ours: watch::Receiver<Card>,
     sent: Option<Card>,
     writer: FrameWriter,
     reader: FrameReader,
 }
 
-impl Greeting {
-    fn new(affiliation: &Affiliation, meeting: Meeting, (writer, reader): (FrameWriter, FrameReader)) -> Self {
+impl IdExchange {
+    fn new(affiliation: &Affiliation, ends: ConnectionEnds, (writer, reader): (FrameWriter, FrameReader)) -> Self {
         // Beats wait for this exchange, so it gets their priority.
         writer.rank(Channel::Lease);
-        Self { affiliation: affiliation.clone(), meeting, ours: affiliation.watch(), sent: None, writer, reader }
+        Self { affiliation: affiliation.clone(), ends, ours: affiliation.watch(), sent: None, writer, reader }
     }
 
     /// Sends this node's handshake if it has changed.
-    async fn tell(&mut self) {
-        let card = self.ours.borrow_and_update().clone();
-        if self.sent.as_ref() != Some(&card) {
+    async fn send_if_changed(&mut self) {
+        let handshake = self.ours.borrow_and_update().clone();
+        if self.sent.as_ref() != Some(&handshake) {
             // The other node stops reading once it knows enough. Its last handshake may still be on the way.
-            _ = self.writer.send(&card).await;
-            self.sent = Some(card);
+            _ = self.writer.send(&handshake).await;
+            self.sent = Some(handshake);
         }
     }
 
     /// Compares the handshakes whenever one changes, until both nodes have the same id or the stream ends.
-    async fn follow(&mut self, mut theirs: Card, note: impl Fn(Stated)) -> Result<(), String> {
+    async fn follow(&mut self, mut theirs: Card, record: impl Fn(PeerCluster)) -> Result<(), String> {
         loop {
-            let met = self.affiliation.meet(&self.meeting, &theirs);
-            note(if met.is_ok() { Stated::Cluster(theirs.cluster) } else { Stated::Foreign });
+            let checked = self.affiliation.check_peer(&self.ends, &theirs);
+            record(if checked.is_ok() { PeerCluster::Cluster(theirs.cluster) } else { PeerCluster::Foreign });
             let before = self.sent.clone();
-            self.tell().await;
-            met?;
+            self.send_if_changed().await;
+            checked?;
             if self.sent != before {
                 // The handshake that was sent may be newer than the one that was compared.
                 continue;
@@ -184,8 +184,8 @@ impl Greeting {
             }
             tokio::select! {
                 biased;
-                card = self.reader.next::<Card>() => match card {
-                    Ok(Some(card)) => theirs = card,
+                handshake = self.reader.next::<Card>() => match handshake {
+                    Ok(Some(handshake)) => theirs = handshake,
                     Ok(None) | Err(_) => return Ok(()),
                 },
                 _ = self.ours.changed() => {}

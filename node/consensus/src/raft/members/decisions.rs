@@ -56,7 +56,7 @@ pub enum Step {
 }
 
 /// Decides the next step of a requested change.
-pub fn judge(change: &MemberChange, now: &MembershipView) -> Step {
+pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
     let of_name = |role: MemberRole| now.members.iter().find(|m| m.name == *change.name() && m.role == role);
     let (voter, learner) = (of_name(MemberRole::Voter), of_name(MemberRole::Learner));
     match change {
@@ -81,14 +81,14 @@ pub fn judge(change: &MemberChange, now: &MembershipView) -> Step {
                 "it is not a member: `pando cluster members add {name} HOST:PORT` makes it a learner first"
             )),
             (Some(_), None) => Step::Done,
-            (old, Some(new)) => match may_vote(now, new, old.map(|old| old.raft_id)) {
+            (old, Some(new)) => match may_promote(now, new, old.map(|old| old.raft_id)) {
                 Ok(()) => Step::Vote { new: new.raft_id, instead_of: old.map(|old| old.raft_id) },
                 Err(why) => Step::Refuse(why),
             },
         },
         MemberChange::Remove(_) => match (voter, learner) {
             (None, None) => Step::Done,
-            (Some(voter), _) => match may_go(now, voter) {
+            (Some(voter), _) => match may_remove(now, voter) {
                 Ok(()) if voter.raft_id == now.leader => Step::HandOver,
                 Ok(()) => Step::Demote(voter.raft_id),
                 Err(why) => Step::Refuse(why),
@@ -124,7 +124,7 @@ pub fn replacement(
         (None, Some(_)) if !is_over => return Vec::new(),
         (None, _) if now.ensure_known(actual.rules).is_err() => {}
         (None, _) => todo.push(VoterReplacement::Learn { id: actual.raft_id, address }),
-        (Some(new), Some(old)) if is_over && may_vote(now, new, Some(old.raft_id)).is_ok() => {
+        (Some(new), Some(old)) if is_over && may_promote(now, new, Some(old.raft_id)).is_ok() => {
             todo.push(VoterReplacement::Vote { new: new.raft_id, instead_of: old.raft_id });
         }
         (Some(_), _) => {}
@@ -154,7 +154,7 @@ pub enum VoterReplacement {
 }
 
 /// Checks that a learner may be promoted.
-fn may_vote(now: &MembershipView, new: &MemberRow, instead_of: Option<RaftId>) -> Result<(), String> {
+fn may_promote(now: &MembershipView, new: &MemberRow, instead_of: Option<RaftId>) -> Result<(), String> {
     let mut after: BTreeSet<RaftId> = now.voters().map(|voter| voter.raft_id).collect();
     if let Some(old) = instead_of {
         after.remove(&old);
@@ -182,7 +182,7 @@ fn may_vote(now: &MembershipView, new: &MemberRow, instead_of: Option<RaftId>) -
 }
 
 /// Checks that a voter may be removed.
-fn may_go(now: &MembershipView, voter: &MemberRow) -> Result<(), String> {
+fn may_remove(now: &MembershipView, voter: &MemberRow) -> Result<(), String> {
     let after: BTreeSet<RaftId> =
         now.voters().map(|other| other.raft_id).filter(|other| *other != voter.raft_id).collect();
     if after.is_empty() {
@@ -276,32 +276,35 @@ mod tests {
     }
 
     fn refused(change: &MemberChange, members: Vec<MemberRow>, because: &str) {
-        match judge(change, &membership_view(members)) {
+        match next_step(change, &membership_view(members)) {
             Step::Refuse(why) => assert!(why.contains(because), "{why}"),
             other => panic!("{other:?} instead of: {because}"),
         }
     }
 
     #[test]
-    fn what_is_so_already_is_done() {
+    fn a_change_that_is_already_in_effect_is_done() {
         let now = membership_view(three());
-        assert_eq!(judge(&add("n3", "n3:1"), &now), Step::Done);
-        assert_eq!(judge(&promote("n3"), &now), Step::Done);
-        assert_eq!(judge(&remove("n9"), &now), Step::Done);
+        assert_eq!(next_step(&add("n3", "n3:1"), &now), Step::Done);
+        assert_eq!(next_step(&promote("n3"), &now), Step::Done);
+        assert_eq!(next_step(&remove("n9"), &now), Step::Done);
     }
 
     #[test]
     fn a_new_member_is_reached_first_and_two_never_share_a_name_or_an_address() {
-        assert_eq!(judge(&add("n4", "n4:1"), &membership_view(three())), Step::Reach);
+        assert_eq!(next_step(&add("n4", "n4:1"), &membership_view(three())), Step::Reach);
         refused(&add("n4", "n3:1"), three(), "is the address of n3");
         refused(&add("n3", "n4:1"), three(), "is a member already, at n3:1");
     }
 
     #[test]
-    fn a_learner_votes_only_when_it_is_there_has_caught_up_and_a_majority_would_be() {
+    fn a_learner_is_promoted_only_if_it_answers_has_caught_up_and_a_majority_remains() {
         let with = |learner: MemberRow| [three(), vec![learner]].concat();
         let learner = || member("n4", 4, MemberRole::Learner);
-        assert_eq!(judge(&promote("n4"), &membership_view(with(learner()))), Step::Vote { new: 4, instead_of: None });
+        assert_eq!(
+            next_step(&promote("n4"), &membership_view(with(learner()))),
+            Step::Vote { new: 4, instead_of: None }
+        );
         refused(&promote("n4"), three(), "`pando cluster members add n4 HOST:PORT`");
         refused(&promote("n4"), with(silent("n4", 4, MemberRole::Learner)), "does not answer at n4:1");
         refused(&promote("n4"), with(MemberRow { lag: Some(CAUGHT_UP + 1), ..learner() }), "1001 entries behind");
@@ -316,9 +319,9 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_goes_only_where_those_that_stay_and_answer_are_a_majority() {
-        assert_eq!(judge(&remove("n3"), &membership_view(three())), Step::Demote(3));
-        assert_eq!(judge(&remove("n1"), &membership_view(three())), Step::HandOver, "the leader");
+    fn a_voter_is_removed_only_if_a_majority_of_the_others_answers() {
+        assert_eq!(next_step(&remove("n3"), &membership_view(three())), Step::Demote(3));
+        assert_eq!(next_step(&remove("n1"), &membership_view(three())), Step::HandOver, "the leader");
         let mut with_dead = three();
         with_dead[1] = silent("n2", 2, MemberRole::Voter);
         refused(
@@ -326,13 +329,17 @@ mod tests {
             with_dead.clone(),
             "there would be 2 voters, of which 1 answer, but 2 are needed: start n2",
         );
-        assert_eq!(judge(&remove("n2"), &membership_view(with_dead)), Step::Demote(2), "the dead one itself may go");
+        assert_eq!(
+            next_step(&remove("n2"), &membership_view(with_dead)),
+            Step::Demote(2),
+            "the dead one itself may go"
+        );
         refused(&remove("n1"), vec![member("n1", 1, MemberRole::Voter)], "the only voter");
         let learners = |learner| membership_view([three(), vec![learner]].concat());
         let fresh = member("n4", 4, MemberRole::Learner);
-        assert_eq!(judge(&remove("n4"), &learners(fresh.clone())), Step::Drop { id: 4, hears: false });
+        assert_eq!(next_step(&remove("n4"), &learners(fresh.clone())), Step::Drop { id: 4, hears: false });
         let behind = MemberRow { lag: Some(2), ..fresh };
-        assert_eq!(judge(&remove("n4"), &learners(behind)), Step::Drop { id: 4, hears: true });
+        assert_eq!(next_step(&remove("n4"), &learners(behind)), Step::Drop { id: 4, hears: true });
     }
 
     #[test]
@@ -366,11 +373,11 @@ mod tests {
     }
 
     #[test]
-    fn one_whose_program_is_too_old_for_the_rules_of_the_cluster_neither_votes_nor_learns() {
+    fn a_node_with_older_rules_than_the_cluster_is_neither_promoted_nor_added() {
         let mut now = membership_view([three(), vec![member("n4", 4, MemberRole::Learner)]].concat());
         for (known, may) in [(RULES - 1, false), (RULES, true), (RULES + 1, true)] {
             now.known.insert(4, known);
-            match judge(&promote("n4"), &now) {
+            match next_step(&promote("n4"), &now) {
                 Step::Vote { .. } => assert!(may, "{known}"),
                 Step::Refuse(why) => {
                     let expected = "knows the rules up to version 1, but the cluster uses version 2: start it with";

@@ -14,13 +14,18 @@ use super::wire::{Answer, Envelope, Introduction, Request};
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// Sends a request to the node `name` at `address` (`host:port`), or at another of its addresses.
-pub(super) async fn question(peers: &Peers, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
+pub(super) async fn send_request(
+    peers: &Peers,
+    name: &NodeName,
+    address: &str,
+    request: Request,
+) -> io::Result<Answer> {
     call(peers, Lane::Session, name, address, request).await
 }
 
 /// Asks a node for its name, its Raft id and the version of its rules.
 pub(super) async fn introduce(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
-    introduction(question(peers, name, address, Request::WhoAreYou).await?)
+    introduction(send_request(peers, name, address, Request::WhoAreYou).await?)
 }
 
 /// Works like [`introduce`], but dials only this exact address of the node.
@@ -30,14 +35,14 @@ pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::
 
 /// Works like [`introduce`] for a node that is about to be added. The node counts as empty if its log comes only from
 /// an earlier addition that was never committed.
-pub(super) async fn meet(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
-    let mut met = introduce(peers, name, address).await?;
-    if met.initialised {
-        let asked = question(peers, name, address, Request::HaveYouTakenPart).await;
+pub(super) async fn introduce_new_member(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
+    let mut introduced = introduce(peers, name, address).await?;
+    if introduced.initialised {
+        let asked = send_request(peers, name, address, Request::HaveYouTakenPart).await;
         // An older program does not know this request. The node then counts as initialised.
-        met.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
+        introduced.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
     }
-    Ok(met)
+    Ok(introduced)
 }
 
 async fn call(peers: &Peers, lane: Lane, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
