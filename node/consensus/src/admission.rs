@@ -50,7 +50,7 @@ impl<'a> Admission<'a> {
             matches!(&write.change, Change::Restore(step) if !matches!(step.action, RestoreAction::Tree(..)));
         let fits = match write.change.operation() {
             Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
-            // The cluster is empty, so its current use says nothing about what it can hold.
+            // A restore replaces the state of an empty cluster, so only the memory limit counts, and not the usage.
             _ if replaces_state => growth <= capacity.planned + ALWAYS_ADMITTED_BYTES,
             _ => holds + added <= capacity.now + ALWAYS_ADMITTED_BYTES,
         };

@@ -72,7 +72,8 @@ fn is_far_ahead(handled: u64, now: u64) -> bool {
 }
 
 fn step(id: &ScheduleId, schedule: &Schedule, now: u64, keeps_times: bool) -> ScheduleStep {
-    let (spec, from) = (&schedule.spec, schedule.position.clone());
+    let spec = &schedule.spec;
+    let from = schedule.position.clone();
     let missed_up_to = now.saturating_sub(spec.missed_after.as_millis() as u64);
     let (reason, handled) = match (&from.next, spec.missed) {
         _ if is_far_ahead(from.latest(), now) => (StepReason::ClockCorrected, from.handled.min(now)),

@@ -49,7 +49,8 @@ impl SurvivingState {
                 }
             }
         }
-        let (found, known) = (cluster.head.rules, RULES.known);
+        let found = cluster.head.rules;
+        let known = RULES.known;
         ensure!(
             found <= known,
             "the log needs version {found} of the rules, but this build knows {known}: use a newer pando-node"

@@ -168,7 +168,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_trouble_is_listed_once_and_ends_when_nobody_reports_it() {
         let name = |text: &str| text.parse::<NodeName>().unwrap();
-        let (here, there) = (Troubles::default(), Troubles::default());
+        let here = Troubles::default();
+        let there = Troubles::default();
         here.set(TroubleKind::TcpBlocked, [(name("n3"), "seen here".into())]);
         there.set(TroubleKind::TcpBlocked, [(name("n3"), "seen there".into())]);
         there.set(TroubleKind::SlowDisk, [(name("n2"), "slow".into())]);

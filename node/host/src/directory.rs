@@ -135,7 +135,8 @@ impl Directory {
                 () = stop.cancelled() => return,
                 changed = known.changed() => if changed.is_err() { return },
             }
-            let (file, members) = (disk.folder().join(FILE), known.borrow_and_update().members.clone());
+            let file = disk.folder().join(FILE);
+            let members = known.borrow_and_update().members.clone();
             let voters: Vec<_> = members.members.iter().filter(|m| m.votes).map(|m| m.name.to_string()).collect();
             tracing::info!(index = members.index, ?voters, "the voters are known");
             let written = async { disk.replace(FILE, encode(&members)?).await }.await;
@@ -217,7 +218,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_comes_back_tries_those_it_knew_beside_the_configured_ones() {
         let folder = tempfile::tempdir().unwrap();
-        let (directory, stop) = (Directory::open(folder.path(), configured()), CancellationToken::new());
+        let directory = Directory::open(folder.path(), configured());
+        let stop = CancellationToken::new();
         let keeping = tokio::spawn(directory.clone().keep(Disk::new(folder.path()), stop.clone()));
         tokio::task::yield_now().await;
         directory.learn(members(9, &[("n2", 2, true)]));

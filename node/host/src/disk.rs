@@ -86,7 +86,8 @@ impl Disk {
     /// Replaces a file in the data folder with a [`FileReplacement`]. Two calls for one file must not overlap.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (file, delays) = (FileReplacement::of(&self.folder.join(name)), self.delays.clone());
+        let file = FileReplacement::of(&self.folder.join(name));
+        let delays = self.delays.clone();
         DiskThreads::Small.run(move || file.write_timed(&bytes, || delays.begin(), || delays.begin_sync())).await
     }
 

@@ -198,7 +198,7 @@ impl Peers {
         call: &PeerCall,
         limit: Duration,
     ) -> io::Result<PeerAnswer> {
-        // Nodes ask these all the time. They are short, so they need no connection of their own that would have to be kept alive.
+        // These calls are frequent and short, so they share the session's connection. That saves keeping another alive.
         let is_routine = matches!(
             call,
             PeerCall::Capacity

@@ -35,7 +35,8 @@ impl NodeChanges {
 impl Control {
     /// Sends the signals of [`NodeChanges`] until the control plane ends.
     pub async fn signal_node_changes(mut self) {
-        let (mut last_nodes, mut last_common) = (OrdMap::new(), None);
+        let mut last_nodes = OrdMap::new();
+        let mut last_common = None;
         while let Ok(round) = self.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
             let (nodes, common) = {
                 let now = self.published.borrow_and_update();

@@ -288,7 +288,8 @@ mod tests {
     #[tokio::test]
     async fn a_cluster_begins_with_all_of_its_voters_and_not_before_the_last_one_answers() {
         let cluster = Cluster::new("grove");
-        let (n1, n2) = (TestVoter::start(&cluster, 1).await, TestVoter::start(&cluster, 2).await);
+        let n1 = TestVoter::start(&cluster, 1).await;
+        let n2 = TestVoter::start(&cluster, 2).await;
         let gone = TestVoter::start(&cluster, 3).await;
         gone.raft.shutdown().await.unwrap();
         assert!(!begins(&n1, &[&n1, &n2, &gone], PAUSE * 5).await);
@@ -301,7 +302,8 @@ mod tests {
     #[tokio::test]
     async fn an_only_voter_listens_before_it_begins_and_begins_nothing_if_a_cluster_shows() {
         let cluster = Cluster::new("grove");
-        let (new, begun) = (TestVoter::start(&cluster, 1).await, Instant::now());
+        let new = TestVoter::start(&cluster, 1).await;
+        let begun = Instant::now();
         assert!(begins(&new, &[&new], LIMIT).await);
         assert!(begun.elapsed() >= LISTENS);
         let wiped = TestVoter::start(&cluster, 1).await;

@@ -9,7 +9,8 @@ use crate::control::{Control, members_of};
 
 /// Runs until Raft ends. Only the leader proposes a record.
 pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
-    let (mut metrics, mut leadership) = (raft.server_metrics(), control.leadership.clone());
+    let mut metrics = raft.server_metrics();
+    let mut leadership = control.leadership.clone();
     loop {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;

@@ -27,8 +27,8 @@ const LONGEST_STALL: Duration = Duration::from_secs(30);
 /// `silence`, it names no leader, because another voter may lead by then.
 ///
 /// `known` is the newest list of members that the cluster has sent. A voter that was removed while it was away learns
-/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts as a voter
-/// before the first membership exists.
+/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts as
+/// a voter before the first membership exists.
 ///
 /// This returns only if Raft's core or the state machine has stopped. The error gives the reason, and the process must
 /// then exit.
@@ -64,7 +64,8 @@ pub async fn follow(
             raft.runtime_config().elect(now.votes);
             leadership.send_replace(now);
         }
-        let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), leader_term.ready != leader_term.id);
+        let is_unnamed = leadership.borrow().leader.is_none();
+        let is_beginning = leader_term.ready != leader_term.id;
         let silence_begins = until(named_until);
         tokio::select! {
             biased;
@@ -197,7 +198,8 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
                 continue;
             }
             // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
-            let (raft, limit) = (raft.clone(), if urgency == Urgency::Now { limit } else { limit * 3 });
+            let raft = raft.clone();
+            let limit = if urgency == Urgency::Now { limit } else { limit * 3 };
             drop(tokio::spawn(async move {
                 // Openraft's wait for the entries to be applied has no time limit of its own.
                 let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
@@ -245,15 +247,18 @@ async fn while_moving<T>(
     period: Duration,
     work: impl Future<Output = T>,
 ) -> Result<T, Duration> {
-    let (mut work, begun) = (std::pin::pin!(work), Instant::now());
-    let (mut last, mut moved) = (position(), begun);
+    let mut work = std::pin::pin!(work);
+    let begun = Instant::now();
+    let mut last = position();
+    let mut moved = begun;
     loop {
         if let Ok(done) = tokio::time::timeout(period, &mut work).await {
             return Ok(done);
         }
         let now = position();
         if now != last {
-            (last, moved) = (now, Instant::now());
+            last = now;
+            moved = Instant::now();
         }
         if now.is_none() || moved.elapsed() >= LONGEST_STALL {
             return Err(begun.elapsed());
@@ -295,7 +300,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_of_members_waits_for_a_slow_log_but_not_for_one_that_stands_still() {
-        let (period, begun) = (Duration::from_secs(1), Instant::now());
+        let period = Duration::from_secs(1);
+        let begun = Instant::now();
         let work = || tokio::time::sleep(LONGEST_STALL * 4);
         assert_eq!(while_moving(|| Some(begun.elapsed().as_secs() / 20), period, work()).await, Ok(()));
         assert_eq!(while_moving(|| Some(7), period, work()).await, Err(LONGEST_STALL));

@@ -99,7 +99,8 @@ impl MembershipTask {
         let metrics = metrics.borrow_watched();
         let entry = *metrics.membership_config.log_id();
         let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
-        let (rules, known) = (self.published.borrow().cluster.head.rules, BTreeMap::new());
+        let rules = self.published.borrow().cluster.head.rules;
+        let known = BTreeMap::new();
         leads.then(|| MembershipView { members, leader: metrics.id, entry, rules, known })
     }
 
@@ -179,7 +180,7 @@ impl MembershipTask {
         }
         for (place, introduced) in join_all(asked).await {
             now.members[place].answers = Some(introduced.is_some());
-            now.known.extend(introduced.map(|introduced| (introduced.raft_id, introduced.rules)));
+            now.known.extend(introduced.map(|node| (node.raft_id, node.rules)));
         }
     }
 
@@ -252,7 +253,8 @@ impl MembershipTask {
         let half_done = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
+            let effective = &metrics.membership_config;
+            let committed = &metrics.committed_membership_config;
             let is_joint = effective.membership().get_joint_config().len() > 1;
             (is_joint && effective.log_id() == committed.log_id()).then_some(*effective.log_id())
         };
@@ -309,7 +311,8 @@ impl MembershipTask {
             if tried.contains_key(&key) {
                 continue;
             }
-            let (name, old) = (&member.name, &member.address);
+            let name = &member.name;
+            let old = &member.address;
             match self.move_member(member, &address).await {
                 Ok(()) => info!(%name, old, new = address, "the stored address of a member is corrected"),
                 Err(error) => {
@@ -379,7 +382,8 @@ impl MembershipTask {
         let empty = introduced.iter().filter(|(_, actual)| !actual.initialised);
         let outside = outside.map(|(name, address)| (name.clone(), address.clone()));
         for (name, address) in outside.chain(empty.filter_map(|(name, _)| Some((name.clone(), address(name)?)))) {
-            let (peers, exists) = (self.peers.clone(), Request::ClusterExists(members.clone()));
+            let peers = self.peers.clone();
+            let exists = Request::ClusterExists(members.clone());
             drop(tokio::spawn(async move { _ = send_request(&peers, &name, &address, exists).await }));
         }
     }

@@ -105,8 +105,10 @@ pub struct Link {
 impl Network {
     fn link(&self, lane: Lane, to: RaftId, voter: &Voter) -> Link {
         let Voter { name, address } = voter.clone();
-        let (peers, deadlines) = (self.peers.clone(), self.deadlines);
-        let (election, progress) = (self.election.clone(), self.progress.clone());
+        let peers = self.peers.clone();
+        let deadlines = self.deadlines;
+        let election = self.election.clone();
+        let progress = self.progress.clone();
         Link { peers, deadlines, lane, to, name, address, election, progress, heartbeats: None }
     }
 }
@@ -193,7 +195,8 @@ impl Link {
         I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
-        let (sent, watch) = (Arc::new(AppendCounts::default()), self.watch(&writer));
+        let sent = Arc::new(AppendCounts::default());
+        let watch = self.watch(&writer);
         // Only the first append of a stream can repeat entries, because each later one continues the one before it.
         let mut first = Some(self.duplicate());
         let requests = Box::pin(requests.then(move |request| {
@@ -237,8 +240,11 @@ impl Link {
 
     /// Another client for the same voter and lane.
     fn duplicate(&self) -> Self {
-        let (peers, name, address) = (self.peers.clone(), self.name.clone(), self.address.clone());
-        let (election, progress) = (self.election.clone(), self.progress.clone());
+        let peers = self.peers.clone();
+        let name = self.name.clone();
+        let address = self.address.clone();
+        let election = self.election.clone();
+        let progress = self.progress.clone();
         Self { peers, name, address, election, progress, heartbeats: None, ..*self }
     }
 

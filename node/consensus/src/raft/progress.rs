@@ -46,12 +46,14 @@ impl Progress {
     fn check(&mut self, raft: &Raft, control: &Control) -> (Option<String>, Vec<(NodeName, String)>) {
         let metrics = raft.metrics().borrow_watched().clone();
         let nodes = control.published.borrow().cluster.nodes.clone();
-        let (own, last) = (&control.own, metrics.last_log_index.unwrap_or(0));
+        let own = &control.own;
+        let last = metrics.last_log_index.unwrap_or(0);
         let committed = metrics.local_committed.map_or(0, |id| id.index);
         let stalled = self.committed.stuck_for(committed, committed < last);
         let stalled = stalled.map(|time| format!("the leader {own} has committed nothing for {time}"));
 
-        let (membership, mut before) = (metrics.membership_config.membership(), std::mem::take(&mut self.voters));
+        let membership = metrics.membership_config.membership();
+        let mut before = std::mem::take(&mut self.voters);
         let mut behind = Vec::new();
         for id in membership.voter_ids().filter(|id| *id != metrics.id) {
             let Some((name, voter)) = membership.get_node(&id).and_then(|voter| Some((voter.name.clone()?, voter)))

@@ -311,7 +311,8 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
         }
         count += 1;
     }
-    let (mut commands, mut replies) = (Vec::with_capacity(count.max(1)), Vec::with_capacity(count));
+    let mut commands = Vec::with_capacity(count.max(1));
+    let mut replies = Vec::with_capacity(count);
     for Proposal { command, reply, permit, .. } in waiting.drain(..count) {
         commands.push(command);
         replies.push((reply, permit));
@@ -367,13 +368,16 @@ mod tests {
 
     fn settlement_command(words: Vec<Word>) -> Command {
         let settlements = words.into_iter().map(|word| Settlement { hand: u64::MAX, word }).collect();
-        let (node, session) = ("n1".parse().unwrap(), pando_protocol::ids::SessionId(u64::MAX));
+        let node = "n1".parse().unwrap();
+        let session = pando_protocol::ids::SessionId(u64::MAX);
         Command::Observe { node, session, number: u64::MAX, observation: Observation::Settled(settlements) }
     }
 
     #[test]
     fn a_command_of_an_earlier_leadership_is_not_written_in_this_one() {
-        let ((any, _any), (old, mut refused), (ours, _ours)) = (proposal(None), proposal(Some(1)), proposal(Some(2)));
+        let (any, _any) = proposal(None);
+        let (old, mut refused) = proposal(Some(1));
+        let (ours, _ours) = proposal(Some(2));
         let mut waiting = vec![any, old, ours];
         refuse_other_epochs(2, &mut waiting);
         assert_eq!(waiting.iter().map(|proposal| proposal.round).collect::<Vec<_>>(), [None, Some(2)]);

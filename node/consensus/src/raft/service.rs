@@ -134,7 +134,9 @@ impl Service {
     /// answer is safe, because the leader uses it only as proof that this voter still follows it, and never as proof of
     /// what is stored.
     async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
-        let (vote, previous, is_empty) = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.entries.is_empty());
+        let vote = heartbeat.vote;
+        let previous = heartbeat.prev_log_id;
+        let is_empty = heartbeat.entries.is_empty();
         let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
         // The order matters: Raft must handle the heartbeat before it is asked for its vote.
         let response = tokio::select! {

@@ -74,7 +74,8 @@ pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membershi
 fn log_events(events: &[Event], started: u64) {
     let since = started.saturating_sub(LOGGED_AGAIN_MS);
     for event in events.iter().filter(|event| event.wall >= since) {
-        let (Event { number, kind, by, wall, .. }, text) = (event, event.sentence());
+        let Event { number, kind, by, wall, .. } = event;
+        let text = event.sentence();
         if let Some(by) = by {
             tracing::info!(%by, event = number, kind = kind.as_str(), what = ?text, "a request has changed the cluster");
         }
@@ -351,13 +352,17 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let (header, cluster, took) = (self.header(), self.cluster.clone(), self.instruments.snapshot.clone());
+        let header = self.header();
+        let cluster = self.cluster.clone();
+        let took = self.instruments.snapshot.clone();
         SnapshotBuilder { snapshots: self.snapshots.clone(), header, cluster, took }
     }
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
-        let (snapshots, announced, rules) = (self.snapshots.clone(), meta.clone(), self.rules);
+        let snapshots = self.snapshots.clone();
+        let announced = meta.clone();
+        let rules = self.rules;
         let (header, cluster) = DiskThreads::Bulk
             .run(move || {
                 rules.check(snapshot.header().rules)?;
@@ -374,7 +379,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let Header { applied, membership, rules: _ } = header;
         self.at = carried_over(self.cluster.head.now, self.at, cluster.head.now);
         let former = std::mem::replace(&mut self.cluster, cluster);
-        (self.applied, self.membership) = (applied, Arc::new(membership));
+        self.applied = applied;
+        self.membership = Arc::new(membership);
         let index = self.applied.map(|applied| applied.index);
         tracing::info!(index, "replaced the state with a snapshot from the leader");
         self.publish();
@@ -402,8 +408,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let (snapshots, header, cluster) =
-            (self.snapshots.clone(), self.header.clone(), std::mem::take(&mut self.cluster));
+        let snapshots = self.snapshots.clone();
+        let header = self.header.clone();
+        let cluster = std::mem::take(&mut self.cluster);
         let began = Instant::now();
         let built = DiskThreads::Bulk.run(|| at_low_priority(move || snapshots.write(&header, &cluster))).await?;
         self.took.note(began.elapsed());

@@ -119,13 +119,16 @@ impl RaftLogStorage<Types> for VotingLog {
             return if last == Some(vote.leader_id) { Ok(()) } else { self.log.save_vote(&vote).await };
         }
         self.terms += u32::from(last.is_none_or(|last| last.term < vote.leader_id.term));
-        let (mut log, election, pause) = (self.log.clone(), self.election.clone(), self.pause());
+        let mut log = self.log.clone();
+        let election = self.election.clone();
+        let pause = self.pause();
         election.0.send_modify(|state| state.is_writing = true);
         let writing = async move {
             let begun = Instant::now();
             let written = log.save_vote(&vote).await;
             let end = Instant::now() + begun.elapsed();
-            let (under_way_until, paused_until) = (Some(end), Some(end + pause));
+            let under_way_until = Some(end);
+            let paused_until = Some(end + pause);
             election.0.send_replace(ElectionState { is_writing: false, under_way_until, paused_until });
             written
         };
@@ -193,7 +196,8 @@ mod tests {
 
     /// Saves a vote while the disk needs [`FSYNC`] for its next write. Returns how long openraft waits for that.
     async fn save_slowly(log: &mut VotingLog, vote: Vote) -> Duration {
-        let (thaw, begun) = (log.log.freeze(), Instant::now());
+        let thaw = log.log.freeze();
+        let begun = Instant::now();
         tokio::spawn(async move {
             tokio::time::sleep(FSYNC).await;
             drop(thaw);
@@ -204,7 +208,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_candidate_asks_at_once_and_leads_only_with_its_vote_on_disk() {
-        let ((_folder, mut log), begun) = (open(), Instant::now());
+        let (_folder, mut log) = open();
+        let begun = Instant::now();
         save_slowly(&mut log, Vote::new(5, 1)).await;
         assert!(begun.elapsed().is_zero() && log.election.is_under_way());
         log.save_vote(&Vote::new_committed(5, 1)).await.unwrap();

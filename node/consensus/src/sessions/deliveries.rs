@@ -28,7 +28,8 @@ pub async fn serve(
     outgoing: mpsc::Sender<LeaderWord>,
     control: Control,
 ) {
-    let (mut changes, mut leadership) = (control.node_changes.subscribe(&node), control.leadership.clone());
+    let mut changes = control.node_changes.subscribe(&node);
+    let mut leadership = control.leadership.clone();
     let mut feed = DeliveryFeed { node, control, sent: None, sent_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
         // Wait for a free slot in the queue first, so that the deliveries that arrive meanwhile go into the same
@@ -77,7 +78,8 @@ impl DeliveryFeed {
         let &RunnerWord::Holds { session, hand, window } = message else { return };
         self.window = window.unwrap_or(u64::MAX);
         if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
-            (self.sent, self.unsettled) = (Some((session, hand)), u64::MAX);
+            self.sent = Some((session, hand));
+            self.unsettled = u64::MAX;
         }
     }
 

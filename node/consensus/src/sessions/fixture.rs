@@ -52,7 +52,8 @@ impl Plane {
             panics: 0,
         };
         let (publish, published) = watch::channel(first);
-        let (own, is_followed) = ("n9".parse().unwrap(), IsFollowed::by(|| false));
+        let own = "n9".parse().unwrap();
+        let is_followed = IsFollowed::by(|| false);
         let (control, ends) = Control::new(own, published, Default::default(), Default::default(), is_followed);
         let ControlEnds { proposals: mut waiting, mail: mut mailed, proofs: mut asked, leadership: led, .. } = ends;
         led.send_replace(Leadership { leader: None, term: 1, leads: true, round: 1, votes: true, without_since: None });
@@ -71,8 +72,9 @@ impl Plane {
             proposed: Arc::default(),
             led,
         };
-        let (commits, panics_on_exit, proposed) =
-            (plane.commits.clone(), plane.panics_on_exit.clone(), plane.proposed.clone());
+        let commits = plane.commits.clone();
+        let panics_on_exit = plane.panics_on_exit.clone();
+        let proposed = plane.proposed.clone();
         let mut stalls = plane.stalls.subscribe();
         drop(tokio::spawn(async move {
             loop {
@@ -101,7 +103,8 @@ impl Plane {
                 _ = reply.send(outcome);
             }
         }));
-        let (proves, proofs) = (plane.proves.clone(), plane.proofs.clone());
+        let proves = plane.proves.clone();
+        let proofs = plane.proofs.clone();
         drop(tokio::spawn(async move {
             while let Some(question) = asked.recv().await {
                 proofs.lock().unwrap().push(question.urgency);

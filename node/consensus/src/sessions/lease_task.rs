@@ -124,7 +124,8 @@ impl LeaseTask {
         let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
         let mut waiting: Vec<ReceivedBeat> = Vec::new();
-        let (mut is_proving, mut is_alone) = (false, leadership.borrow().without_since.is_some());
+        let mut is_proving = false;
+        let mut is_alone = leadership.borrow().without_since.is_some();
         let mut prove_at = Instant::now();
         // The time of the next search for expired leases. No lease ends earlier. A search after each beat would cost
         // time that grows with the square of the number of nodes.
@@ -155,7 +156,8 @@ impl LeaseTask {
             if !is_proving && !waiting.is_empty() && prove_at <= now {
                 let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
                 let urgency = if is_large { Urgency::Prompt } else { Urgency::Regular };
-                (is_proving, prove_at) = (true, if is_large { now + PROVE_EVERY } else { now });
+                is_proving = true;
+                prove_at = if is_large { now + PROVE_EVERY } else { now };
                 self.prove(urgency, std::mem::take(&mut waiting), proofs.clone());
             }
             let wake = if is_proving || waiting.is_empty() { search_at } else { search_at.min(prove_at) };
@@ -203,7 +205,8 @@ impl LeaseTask {
     }
 
     fn prove(&self, urgency: Urgency, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
-        let (control, limit) = (self.control.clone(), self.lease);
+        let control = self.control.clone();
+        let limit = self.lease;
         drop(tokio::spawn(async move {
             let is_proven = tokio::time::timeout(limit, control.prove(urgency)).await.unwrap_or(false);
             _ = done.send((beats, is_proven)).await;
@@ -230,7 +233,8 @@ impl LeaseTask {
     /// Proposes the end of a session, but only within the leadership `round`. After that, another leader may have
     /// renewed the lease.
     fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
-        let (control, lease) = (self.control.clone(), self.lease);
+        let control = self.control.clone();
+        let lease = self.lease;
         drop(tokio::spawn(async move {
             let (node, session) = key.clone();
             if control.cluster().session(&node, session).is_none_or(|session| session.silent) {
@@ -255,7 +259,8 @@ impl LeaseTask {
         drop(tokio::spawn(async move {
             let Obituary { node, session, how } = obituary;
             tracing::info!(%node, %session, how, "obituary");
-            let (key, proof) = ((node.clone(), session), EndProof::Obituary(how));
+            let key = (node.clone(), session);
+            let proof = EndProof::Obituary(how);
             let outcome = control.propose(Command::EndSession { node, session, proof }).await;
             let is_over = matches!(outcome, Ok(Ok(Done::Ended)));
             _ = reply.send(if is_over { ObituaryReply::Recorded } else { ObituaryReply::NotLeader });

@@ -48,11 +48,13 @@ impl RouteFeed {
         if routes.index <= self.taken {
             return None;
         }
-        let (now, round) = (Instant::now(), time_for_all(&routes));
+        let now = Instant::now();
+        let round = time_for_all(&routes);
         let at_random = || if round.is_zero() { now } else { now + round.mul_f64(rand::random()) };
         self.due.get_or_insert_with(|| if self.next_turn > now { self.next_turn } else { at_random() });
         self.due.take_if(|due| *due <= now)?;
-        (self.taken, self.next_turn) = (routes.index, now + round);
+        self.taken = routes.index;
+        self.next_turn = now + round;
         Some(routes.clone())
     }
 }
@@ -85,7 +87,8 @@ mod tests {
     #[test]
     fn a_thousand_nodes_get_the_newest_routes_spread_over_a_second() {
         simulated(async {
-            let (routes, began) = (watch::Sender::new(table(1, 1_000)), Instant::now());
+            let routes = watch::Sender::new(table(1, 1_000));
+            let began = Instant::now();
             let mut feeds: Vec<_> = (0..1_000).map(|_| RouteFeed::new(routes.subscribe())).collect();
             feeds.retain_mut(|feed| feed.take().is_none());
             routes.send_replace(table(2, 1_000));

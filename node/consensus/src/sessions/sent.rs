@@ -44,7 +44,8 @@ impl SentAssignments {
         if !self.takes_changes {
             return desired(cluster, node, id, index).map(LeaderWord::Desired);
         }
-        let (mut changed, mut gone) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut gone = Vec::new();
         for path in self.candidates(since.map(|_| &before), session) {
             let now = assignment(cluster, &path).filter(|_| session.assigned.contains(&path));
             if now.as_ref() == self.runs.get(&path) {

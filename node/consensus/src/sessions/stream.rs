@@ -61,15 +61,13 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
     }
     let (incoming, messages) = mpsc::channel(MESSAGES_WAITING);
     let (outgoing, to_write) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
+    let takes_changes = purpose.is_some_and(Purpose::is_urgent);
     let serving = async {
         let node = node.clone();
         match channel {
             Channel::Lease => beats::serve(node, messages, outgoing, control, lease_task).await,
             Channel::Mail => deliveries::serve(node, messages, outgoing, control).await,
-            _ => {
-                serve_session(node, purpose.is_some_and(Purpose::is_urgent), messages, outgoing, control, lease_task)
-                    .await
-            }
+            _ => serve_session(node, takes_changes, messages, outgoing, control, lease_task).await,
         }
     };
     tokio::select! {
@@ -93,7 +91,8 @@ async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerWord>) -> St
 
 /// Writes messages in order, and sends waiting ones together. A desired state that exceeds a frame is split into parts.
 pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderWord>) -> String {
-    let (mut waiting, mut frames) = (VecDeque::new(), Vec::new());
+    let mut waiting = VecDeque::new();
+    let mut frames = Vec::new();
     loop {
         let has_capacity = frames.len() < SENT_TOGETHER;
         let next = if has_capacity { waiting.pop_front().or_else(|| to_write.try_recv().ok()) } else { None };
@@ -442,7 +441,9 @@ impl SessionStream {
         match (proposed, outcome) {
             (ProposedMessage::Session { nonce }, Ok(Done::Granted(session))) => {
                 self.lease_task.granted((self.node.clone(), session)).await;
-                (self.session, self.sent, self.first_asked) = (Some(session), None, None);
+                self.session = Some(session);
+                self.sent = None;
+                self.first_asked = None;
                 [Some(LeaderWord::Granted { nonce, session }), self.next_desired_state()]
             }
             (ProposedMessage::Session { nonce }, Err(why)) => {

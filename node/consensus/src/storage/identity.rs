@@ -144,7 +144,9 @@ impl DataFolder {
         let found = read_identity(&file)?;
         if found.cluster != cluster || found.node != node.as_str() {
             let FolderIdentity { cluster: found_cluster, node: found_node, .. } = found;
-            let (folder, cluster, node) = (path.to_owned(), cluster.to_owned(), node.clone());
+            let folder = path.to_owned();
+            let cluster = cluster.to_owned();
+            let node = node.clone();
             return Err(DataFolderError::Foreign { folder, found_cluster, found_node, cluster, node });
         }
         Ok(Self { path: path.to_owned(), raft_id: found.raft_id, _lock: lock })

@@ -225,7 +225,8 @@ impl LogStore {
     ///
     /// After such a refusal, [`Self::extent`] fails too, which ends the node.
     pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
-        let (leader, mut state) = (StoredVote::from(leader), self.state());
+        let leader = StoredVote::from(leader);
+        let mut state = self.state();
         let LogPositions { vote: Some(vote), committed: Some(committed), .. } = state.positions else { return Ok(()) };
         // Ignore a deposed leader. It may have such entries without any fault, and Raft refuses it anyway.
         if (leader.term, leader.node) >= (vote.term, vote.node)
@@ -381,7 +382,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (vote, (answer, synced)) = (StoredVote::from(vote), oneshot::channel());
+        let vote = StoredVote::from(vote);
+        let (answer, synced) = oneshot::channel();
         {
             let mut state = self.state();
             state.positions.vote = Some(vote);
@@ -397,7 +399,8 @@ impl RaftLogStorage<Types> for LogStore {
         let mut state = self.state();
         // After a snapshot was installed, the commit index may lie beyond the log until that is purged.
         if committed <= state.positions.last && committed > state.positions.committed {
-            (state.positions.committed, state.unwritten_commit) = (committed, committed);
+            state.positions.committed = committed;
+            state.unwritten_commit = committed;
         }
         Ok(())
     }
@@ -411,7 +414,8 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (took, began) = (self.took.clone(), Instant::now());
+        let took = self.took.clone();
+        let began = Instant::now();
         let entries: Vec<Entry> = entries.into_iter().collect();
         let records = entries.iter().map(record).collect::<io::Result<Vec<_>>>()?;
         let Shared { unsynced_budget, most_unsynced, .. } = &*self.shared;
@@ -453,7 +457,8 @@ impl RaftLogStorage<Types> for LogStore {
         let through = StoredLogId::from(&through);
         let mut state = self.state();
         if state.positions.purged.is_none_or(|purged| purged.index < through.index) {
-            (state.positions.purged, state.positions.last) = (Some(through), state.positions.last.max(Some(through)));
+            state.positions.purged = Some(through);
+            state.positions.last = state.positions.last.max(Some(through));
             state.tail.purge(through.index);
             self.write(&mut state, LogChange::Purge(through), drop);
         }

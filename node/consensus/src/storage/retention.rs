@@ -152,7 +152,7 @@ fn purge(reading: &DiskReading, limits: &Limits) -> Option<u64> {
         }
         purge_through = Some(last);
     }
-    purge_through.filter(|purge_through| Some(*purge_through) > reading.log.purged)
+    purge_through.filter(|index| Some(*index) > reading.log.purged)
 }
 
 /// The disk space that a voter's log and snapshot use.

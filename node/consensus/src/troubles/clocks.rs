@@ -108,7 +108,8 @@ pub async fn compare(
 ) {
     let clock = &troubles.clock;
     let mut leadership = control.as_ref().map(|control| control.leadership.clone());
-    let (mut asked, mut was_wrong) = (None::<Instant>, false);
+    let mut asked = None::<Instant>;
+    let mut was_wrong = false;
     loop {
         let round = control.as_ref().and_then(Control::led_round);
         let verdict = clock.verdict();
@@ -154,7 +155,8 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
     let voters = directory.voters();
     {
         let mut comparison = clock.comparison();
-        (comparison.voters, comparison.is_voter) = (voters.len(), voters.contains_key(own));
+        comparison.voters = voters.len();
+        comparison.is_voter = voters.contains_key(own);
         comparison.readings.retain(|voter, _| voters.contains_key(voter));
     }
     let ask = async |voter: &NodeName, address: &str| {

@@ -19,7 +19,8 @@ pub async fn look(own: NodeName, disk: Disk, credentials: Credentials, troubles:
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let slow = disk.slowness().map(|time| {
-            let (time, folder) = (human::duration(time), disk.folder().display());
+            let time = human::duration(time);
+            let folder = disk.folder().display();
             (own.clone(), format!("the disk of {own} is slow: a write to {folder} takes {time}"))
         });
         troubles.set(TroubleKind::SlowDisk, slow);

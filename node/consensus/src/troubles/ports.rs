@@ -71,7 +71,8 @@ pub async fn check(
     dial: Duration,
 ) {
     let failing = &troubles.failing;
-    let (mut surveyed, mut last) = (Instant::now(), None);
+    let mut surveyed = Instant::now();
+    let mut last = None;
     loop {
         tokio::time::sleep(RETRY_EVERY).await;
         let leading = control.as_ref().filter(|control| control.leads());

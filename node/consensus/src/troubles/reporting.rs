@@ -28,7 +28,8 @@ pub async fn report(own: NodeName, troubles: Troubles, peers: Peers, directory: 
         if !std::mem::replace(&mut has_reported, !found.is_empty()) && found.is_empty() {
             continue;
         }
-        let (call, voters) = (PeerCall::Troubles(found), directory.voters());
+        let call = PeerCall::Troubles(found);
+        let voters = directory.voters();
         let send = async |voter: &NodeName, address: &str| -> io::Result<PeerAnswer> {
             let via = troubles.detours.via(voter).and_then(|via| voters.get_key_value(&via));
             let (mut writer, mut reader) = match via {

@@ -131,7 +131,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_is_slow_after_one_stall_or_three_slow_syncs_in_a_row() {
-        let (delays, slow) = (Delays::default(), SECOND / 5);
+        let delays = Delays::default();
+        let slow = SECOND / 5;
         let sync = async |time| {
             let operation = delays.begin_sync();
             advance(time).await;

@@ -140,7 +140,8 @@ impl Affiliation {
 
     /// The addresses at which a node may answer, with `stored` first.
     pub(super) fn addresses(&self, node: &NodeName, stored: &str) -> Vec<String> {
-        let (others, mut addresses) = (self.others(), vec![stored.to_owned()]);
+        let others = self.others();
+        let mut addresses = vec![stored.to_owned()];
         for address in others.advertised.get(node).into_iter().chain(others.configured.get(node)) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
@@ -152,8 +153,10 @@ impl Affiliation {
     /// Checks the handshake of another node. If that node belongs to another cluster, the error says so and gives
     /// advice.
     pub(super) fn check_peer(&self, ends: &ConnectionEnds, theirs: &Card) -> Result<(), String> {
-        let (ours, ConnectionEnds { own, peer, .. }) = (self.0.handshake.borrow().clone(), ends);
-        let (our_id, their_id) = (describe_id(ours.cluster), describe_id(theirs.cluster));
+        let ours = self.0.handshake.borrow().clone();
+        let ConnectionEnds { own, peer, .. } = ends;
+        let our_id = describe_id(ours.cluster);
+        let their_id = describe_id(theirs.cluster);
         match compare(ends, &ours, theirs) {
             Verdict::Accept => {}
             Verdict::Adopt(id) => self.update(|handshake| _ = handshake.cluster.get_or_insert(id)),
@@ -180,7 +183,8 @@ impl Affiliation {
     }
 
     fn refuse(&self, peer: &NodeName, why: String) -> String {
-        let (now, mut others) = (Instant::now(), self.others());
+        let now = Instant::now();
+        let mut others = self.others();
         others.foreign.retain(|_, node| node.warned.elapsed() < WARN_EVERY);
         let warned = others.foreign.get(peer).map(|node| node.warned);
         others
@@ -243,7 +247,8 @@ mod tests {
             address: format!("{name}:1"),
             votes: true,
         };
-        let (members, address) = (members.iter().map(member).collect(), Some(format!("{name}:1")));
+        let members = members.iter().map(member).collect();
+        let address = Some(format!("{name}:1"));
         (name.parse().unwrap(), Card { cluster: id.map(ClusterId), address, members, is_confirmed })
     }
 
@@ -256,7 +261,8 @@ mod tests {
 
     #[test]
     fn only_the_founder_of_the_second_cluster_stops() {
-        let (founder, older) = (node("n1", Some(2), &NEW[..1], true), node("n2", Some(1), &OLD, true));
+        let founder = node("n1", Some(2), &NEW[..1], true);
+        let older = node("n2", Some(1), &OLD, true);
         assert_eq!(verdicts(&older, &founder), [Verdict::Foreign, Verdict::Superseded]);
         assert_eq!(verdicts(&founder, &older), [Verdict::Superseded, Verdict::Foreign]);
     }
@@ -277,7 +283,8 @@ mod tests {
         let adopts = [Verdict::Adopt(ClusterId(1)), Verdict::Accept];
         assert_eq!(verdicts(&upgraded, &node("n2", Some(1), &OLD[1..], false)), adopts);
         assert_eq!(verdicts(&upgraded, &node("n2", Some(2), &NEW, true)), [Verdict::Foreign, Verdict::Foreign]);
-        let (empty, undecided) = (node("n4", None, &[], false), [Verdict::Accept, Verdict::Accept]);
+        let empty = node("n4", None, &[], false);
+        let undecided = [Verdict::Accept, Verdict::Accept];
         assert_eq!(verdicts(&empty, &node("n2", Some(1), &OLD, true)), adopts);
         assert_eq!(verdicts(&empty, &node("n2", Some(1), &OLD, false)), undecided);
         assert_eq!(verdicts(&node("n2", Some(1), &OLD, true), &empty), undecided);

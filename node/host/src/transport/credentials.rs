@@ -90,7 +90,8 @@ impl Credentials {
         let (current, credentials) = watch::channel(identity);
         let credentials =
             Self { current: credentials, affiliation: Default::default(), folder: folder.as_path().into() };
-        let (last_error, expiry_warned_at) = (None, None);
+        let last_error = None;
+        let expiry_warned_at = None;
         let renewal = Renewal { folder, endpoint, tuning, current, current_files: files, last_error, expiry_warned_at };
         (credentials, renewal)
     }
@@ -116,7 +117,8 @@ impl Credentials {
     /// The text of an error is meant to follow the name of this node in a sentence.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn install(&self, certificate: String) -> Result<(), String> {
-        let (folder, own) = (self.folder.clone(), self.now());
+        let folder = self.folder.clone();
+        let own = self.now();
         let store = move || {
             let files = IdentityFiles::read(&folder).map(|files| files.with_certificate(&certificate));
             let identity = files.map_err(UnusableFiles::from).and_then(|files| check_replacement(&files, &own));
@@ -127,7 +129,8 @@ impl Credentials {
             })?;
             Ok::<_, String>(identity)
         };
-        let (new, mut current) = (DiskThreads::Bulk.run(store).await?, self.current.clone());
+        let new = DiskThreads::Bulk.run(store).await?;
+        let mut current = self.current.clone();
         let is_in_use = current.wait_for(|current| current.certificate() == new.certificate());
         match tokio::time::timeout(POLL_INTERVAL * 3, is_in_use).await {
             Ok(Ok(_)) => Ok(()),
@@ -188,7 +191,8 @@ impl Renewal {
                 quic::accept_as(&self.endpoint, &identity, &self.tuning);
                 self.current.send_replace(identity);
                 self.current_files = files;
-                (self.last_error, self.expiry_warned_at) = (None, None);
+                self.last_error = None;
+                self.expiry_warned_at = None;
                 Reload::Renewed
             }
             Err(unusable) => {
@@ -302,7 +306,8 @@ mod tests {
     async fn broken_files_cause_one_warning_and_the_former_certificate_stays_in_use() {
         let cluster = Cluster::new("grove");
         let (folder, credentials, mut renewal) = n1(&cluster);
-        let (before, key) = (presented_by(&renewal, &cluster).await, fs::read(folder.join(KEY_FILE)).unwrap());
+        let before = presented_by(&renewal, &cluster).await;
+        let key = fs::read(folder.join(KEY_FILE)).unwrap();
         let certificate = fs::read(folder.join(CERTIFICATE_FILE)).unwrap();
         let other_key = fs::read(cluster.folder("n3", Role::Node).join(KEY_FILE)).unwrap();
         let warning = |reload: Reload| match reload {

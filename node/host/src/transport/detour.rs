@@ -86,7 +86,8 @@ pub async fn serve(
         Hop::From { node, .. } => {
             address_of(&stream.peer.name)?;
             stream.writer.send(&()).await?;
-            (stream.peer.name, stream.channel) = (node, channel);
+            stream.peer.name = node;
+            stream.channel = channel;
             Ok(Some(stream))
         }
         Hop::To { voter, .. } => {

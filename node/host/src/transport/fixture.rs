@@ -69,7 +69,8 @@ impl Cluster {
     }
 
     pub fn dialler(&self, name: &str) -> Dialler {
-        let (identity, tuning) = (self.identity(name, Role::Node), Tuning::lan());
+        let identity = self.identity(name, Role::Node);
+        let tuning = Tuning::lan();
         let endpoint = quic::bind_dialler(&identity, &tuning).unwrap().endpoint;
         Dialler { identity, endpoint, tuning }
     }

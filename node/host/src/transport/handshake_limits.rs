@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_crowd_of_runners_gets_turns_and_the_rest_must_try_again() {
-        let (mut turns, now) = (SessionPacer::default(), Instant::now());
+        let mut turns = SessionPacer::default();
+        let now = Instant::now();
         let waits: Vec<_> = (0..1_000).filter_map(|_| turns.take(now)).collect();
         assert_eq!(waits, (0..100).map(|turn| SESSION_EVERY * turn).collect::<Vec<_>>());
         assert_eq!(turns.take(now + LONGEST_WAIT), Some(Duration::ZERO));

@@ -116,7 +116,8 @@ pub(super) async fn admit(
     if let Some(is_admitted) = decided() {
         return is_admitted;
     }
-    let (mut ours, mut theirs) = (affiliation.watch(), peer_cluster.subscribe());
+    let mut ours = affiliation.watch();
+    let mut theirs = peer_cluster.subscribe();
     let waited = timeout(LIMIT, async {
         loop {
             if let Some(is_admitted) = decided() {

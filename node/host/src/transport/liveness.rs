@@ -355,7 +355,8 @@ mod tests {
     async fn a_closed_process_is_seen_at_once() {
         let cluster = Cluster::new("grove");
         let voter = voter(&cluster, "n1").await;
-        let (credentials, address) = (cluster.credentials("n2"), voter.address.clone());
+        let credentials = cluster.credentials("n2");
+        let address = voter.address.clone();
         let mut holding = tokio::spawn(async move { hold(&credentials, &"n1".parse().unwrap(), &address).await });
         let open = timeout(Duration::from_millis(300), &mut holding).await;
         assert!(open.is_err(), "a living process was taken for dead");
@@ -370,7 +371,8 @@ mod tests {
         let voter = voter(&cluster, "n1").await;
         // A proxy between the two nodes cuts the first connection and forwards the second.
         let cutter = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (between, target) = (cutter.local_addr().unwrap().to_string(), voter.address.clone());
+        let between = cutter.local_addr().unwrap().to_string();
+        let target = voter.address.clone();
         let (again, mut seen_again) = mpsc::channel(1);
         let cutting = tokio::spawn(async move {
             for turn in 0..2 {
@@ -449,7 +451,8 @@ mod tests {
         let cluster = Cluster::new("grove");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (near, far) = (cluster.identity("n2", Role::Node), cluster.identity("n1", Role::Node));
+        let near = cluster.identity("n2", Role::Node);
+        let far = cluster.identity("n1", Role::Node);
         let name: NodeName = "n1".parse().unwrap();
 
         let mut newer = (*tls::client(&near)).clone();

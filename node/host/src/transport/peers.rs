@@ -234,11 +234,13 @@ impl Peers {
     fn step(&self, lane: Lane, name: &NodeName, address: &str) -> DialStep {
         let mut slots = self.slots();
         let key = (lane, name.clone());
-        let (mut failures, mut refused) = (0, None);
+        let mut failures = 0;
+        let mut refused = None;
         if let Some(slot) = slots.get_mut(&key).filter(|slot| slot.address == address) {
             slot.used = Instant::now();
             slot.back_off_if_refused(name);
-            (failures, refused) = (slot.failures, slot.refused.clone());
+            failures = slot.failures;
+            refused = slot.refused.clone();
             match &slot.state {
                 DialState::Up(connection) if connection.close_reason().is_none() => {
                     return DialStep::Take(connection.clone());
@@ -283,10 +285,13 @@ impl Peers {
 
     /// Dials all addresses of a node side by side, and takes the first connection to a node of this cluster.
     async fn reach(&self, lane: Lane, name: &NodeName, stored: &str) -> Result<(Connection, Option<Updates>), String> {
-        let (pool, affiliation) = (&self.0, self.affiliation());
-        let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
+        let pool = &self.0;
+        let affiliation = self.affiliation();
+        let identity = pool.credentials.now();
+        let mut endpoint = pool.endpoint.clone();
         quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
-        let (identity, endpoint) = (&identity, &endpoint);
+        let identity = &identity;
+        let endpoint = &endpoint;
         let attempt = |address: String| async move {
             if address != stored {
                 tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
@@ -300,8 +305,8 @@ impl Peers {
             checked.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
         };
         let addresses = if lane == Lane::Probe { vec![stored.to_owned()] } else { affiliation.addresses(name, stored) };
-        let (mut attempts, mut failures) =
-            (addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>(), Vec::new());
+        let mut attempts = addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>();
+        let mut failures = Vec::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
                 Ok(reached) => return Ok(reached),
@@ -396,7 +401,8 @@ mod tests {
     #[tokio::test]
     async fn a_request_is_answered_on_a_pooled_connection() {
         let cluster = Cluster::new("grove");
-        let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+        let near = cluster.node("n1");
+        let mut far = cluster.node("n2");
         let answering = tokio::spawn(async move {
             while let Some(mut stream) = far.streams.recv().await {
                 let request: u32 = stream.reader.expect().await.unwrap();
@@ -420,7 +426,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_answers_for_another_is_refused() {
         let cluster = Cluster::new("grove");
-        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let near = cluster.node("n1");
+        let far = cluster.node("n2");
         let error = near.peers.connection(Lane::Raft, &named("n3"), &far.address, LIMIT).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         assert!(error.to_string().contains("not valid"), "{error}");
@@ -429,7 +436,8 @@ mod tests {
     #[tokio::test]
     async fn a_dial_goes_on_after_its_caller_gave_up() {
         let cluster = Cluster::new("grove");
-        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let near = cluster.node("n1");
+        let far = cluster.node("n2");
         let hasty = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, Duration::ZERO).await;
         assert_eq!(hasty.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(matches!(
@@ -442,7 +450,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_was_restarted_is_dialled_anew() {
         let cluster = Cluster::new("grove");
-        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let near = cluster.node("n1");
+        let far = cluster.node("n2");
         let first = near.peers.connection(Lane::Raft, &named("n2"), &far.address, LIMIT).await.unwrap();
         let address = far.address.clone();
         far.stop.cancel();

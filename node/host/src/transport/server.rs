@@ -72,7 +72,8 @@ pub async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let server = Server { credentials, tuning, streams, stop: stop.clone(), tasks: tasks.clone() };
-    let (handshakes, mut pacer) = (HandshakeLimiter::default(), SessionPacer::default());
+    let handshakes = HandshakeLimiter::default();
+    let mut pacer = SessionPacer::default();
     loop {
         let incoming = tokio::select! {
             biased;
@@ -124,7 +125,8 @@ impl<S: Streams> Server<S> {
         if !wait.is_zero() {
             sleep(wait).await;
         }
-        let (purpose, identity) = (Purpose::of(&incoming), self.credentials.now());
+        let purpose = Purpose::of(&incoming);
+        let identity = self.credentials.now();
         let Some(connection) = handshake(incoming, &identity, &self.tuning).await else { return };
         drop(permit);
         let Some(peer) = authenticate(&connection, purpose, identity.cluster()) else { return };
@@ -155,8 +157,8 @@ impl<S: Streams> Server<S> {
     }
 
     async fn dispatch(self, caller: Caller, (writer, mut reader): (FrameWriter, FrameReader)) {
-        let (Caller { peer, purpose, connection, peer_cluster }, affiliation) =
-            (caller, self.credentials.affiliation());
+        let Caller { peer, purpose, connection, peer_cluster } = caller;
+        let affiliation = self.credentials.affiliation();
         let channel = match timeout(FIRST_BYTE, reader.channel()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(FrameError::UnknownChannel(id_exchange::MARK))) if peer.node().is_some() => {

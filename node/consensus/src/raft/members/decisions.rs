@@ -58,7 +58,8 @@ pub enum Step {
 /// Decides the next step of a requested change.
 pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
     let of_name = |role: MemberRole| now.members.iter().find(|m| m.name == *change.name() && m.role == role);
-    let (voter, learner) = (of_name(MemberRole::Voter), of_name(MemberRole::Learner));
+    let voter = of_name(MemberRole::Voter);
+    let learner = of_name(MemberRole::Learner);
     match change {
         MemberChange::Add { name, address } => {
             if let Some(other) = now.members.iter().find(|m| m.address == *address && m.name != *name) {
@@ -195,7 +196,8 @@ fn may_remove(now: &MembershipView, voter: &MemberRow) -> Result<(), String> {
 fn ensure_majority(now: &MembershipView, voters: &BTreeSet<RaftId>) -> Result<(), String> {
     let member = |id: &RaftId| now.members.iter().find(|member| member.raft_id == *id);
     let silent: Vec<_> = voters.iter().filter_map(member).filter(|member| member.answers != Some(true)).collect();
-    let (there, needed) = (voters.len() - silent.len(), voters.len() / 2 + 1);
+    let there = voters.len() - silent.len();
+    let needed = voters.len() / 2 + 1;
     if there >= needed {
         return Ok(());
     }
@@ -314,7 +316,8 @@ mod tests {
         refused(&promote("n8"), seven, "7 voters already");
         // Only two of four voters would answer, so the promotion could not even be committed.
         let mut cut = with(learner());
-        (cut[1], cut[2]) = (silent("n2", 2, MemberRole::Voter), silent("n3", 3, MemberRole::Voter));
+        cut[1] = silent("n2", 2, MemberRole::Voter);
+        cut[2] = silent("n3", 3, MemberRole::Voter);
         refused(&promote("n4"), cut, "there would be 4 voters, of which 2 answer, but 3 are needed: start n2, n3");
     }
 

@@ -10,7 +10,9 @@ use super::*;
 /// Starts the membership task of a voter. It ends when the returned sender is dropped.
 fn start_task(voter: &TestVoter, configured: Configured) -> mpsc::Sender<ChangeRequest> {
     let (sender, changes) = mpsc::channel(1);
-    let (raft, peers, published) = (voter.raft.clone(), voter.peers.clone(), voter.published.clone());
+    let raft = voter.raft.clone();
+    let peers = voter.peers.clone();
+    let published = voter.published.clone();
     tokio::spawn(MembershipTask { raft, peers, configured, session_is_over: LIMIT, published, changes }.run());
     sender
 }
@@ -18,9 +20,11 @@ fn start_task(voter: &TestVoter, configured: Configured) -> mpsc::Sender<ChangeR
 #[tokio::test]
 async fn a_node_whose_addition_was_never_committed_still_counts_as_empty() {
     let cluster = Cluster::new("grove");
-    let (old, new) = (TestVoter::start(&cluster, 1).await, TestVoter::start(&cluster, 2).await);
+    let old = TestVoter::start(&cluster, 1).await;
+    let new = TestVoter::start(&cluster, 2).await;
     let leader_id = LeaderId { term: 1, node_id: 1 };
-    let (vote, log_id) = (Vote { leader_id, committed: true }, LogId { leader_id, index: 0 });
+    let vote = Vote { leader_id, committed: true };
+    let log_id = LogId { leader_id, index: 0 };
     let addition = Membership::new(vec![[1].into()], BTreeMap::from([old.member(), new.member()])).unwrap();
     let entries = vec![Entry { log_id, payload: EntryPayload::Membership(addition) }];
     let has_data = async || introduce_new_member(&old.peers, &new.name, &new.address).await.unwrap().initialised;

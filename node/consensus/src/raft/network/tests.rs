@@ -13,7 +13,8 @@ use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
 
 /// A link from n1 to a node n2 that answers nothing by itself. The test serves n2's streams.
 fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
-    let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+    let near = cluster.node("n1");
+    let far = cluster.node("n2");
     let limit = Duration::from_millis(300);
     let deadlines = Deadlines { open: limit, prompt: LIMIT, silence: limit, heartbeats_carry_commits: false };
     let voter = Voter { name: "n2".parse().ok(), address: far.address.clone() };
@@ -149,7 +150,8 @@ fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, Membership, Snapsho
         let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
         apply(&mut state, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write)).outcome.unwrap();
     }
-    let (folder, header) = (tempfile::tempdir().unwrap(), Header { applied: Some(at(9)), ..Header::default() });
+    let folder = tempfile::tempdir().unwrap();
+    let header = Header { applied: Some(at(9)), ..Header::default() };
     let snapshot = SnapshotStore::open(folder.path()).unwrap().write(&header, &state).unwrap();
     assert!(snapshot.size() > 2 * CHUNK_BYTES as u64);
     openraft::Snapshot { meta: header.meta(), snapshot }
@@ -158,7 +160,9 @@ fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, Membership, Snapsho
 #[tokio::test]
 async fn a_snapshot_of_several_chunks_arrives_and_is_installed() {
     let cluster = Cluster::new("grove");
-    let (leader, follower, sent) = (cluster.node("n1"), TestVoter::start(&cluster, 2).await, large_snapshot());
+    let leader = cluster.node("n1");
+    let follower = TestVoter::start(&cluster, 2).await;
+    let sent = large_snapshot();
     let mut link = network(&leader.peers).link(Lane::Raft, 2, &follower.member().1);
     let (_, state) = sent.snapshot.read().unwrap();
     link.full_snapshot(heartbeat().vote, sent, std::future::pending(), RPCOption::new(LIMIT)).await.unwrap();

@@ -27,9 +27,12 @@ async fn with_worker(plane: &Plane) -> SessionId {
     let session = plane.grant(1).await;
     let mut spec = ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: vec![] });
     spec.mailbox = Some(MailboxSpec::default());
-    let (id, restart, backoff) = ("a".parse().unwrap(), Restart::Permanent, Backoff::default());
+    let id = "a".parse().unwrap();
+    let restart = Restart::Permanent;
+    let backoff = Backoff::default();
     let children = vec![ChildSpec { id, restart, backoff, significant: false, work: Work::Process(spec.into()) }];
-    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let strategy = Strategy::OneForOne;
+    let intensity = Intensity::default();
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
     write(plane, 1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root))).await;
     let path: pando_protocol::ids::Path = "/t/a".parse().unwrap();

@@ -45,7 +45,8 @@ fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_ans
         simulated(async {
             let plane = Plane::start();
             for number in 2..=nodes {
-                let (node, address) = (format!("n{number}").parse().unwrap(), format!("n{number}:1"));
+                let node = format!("n{number}").parse().unwrap();
+                let address = format!("n{number}:1");
                 let grant = Command::GrantSession(SessionRequest { node, address, ..request(1) });
                 plane.control.propose(grant).await.unwrap().unwrap();
             }

@@ -55,16 +55,21 @@ impl Runner {
 fn one_child() -> TreeSpec {
     let command = pando_protocol::spec::Command { program: "true".into(), args: vec![] };
     let work = Work::Process(ProcessSpec::new(command).into());
-    let (id, restart, backoff) = ("a".parse().unwrap(), Restart::Permanent, Backoff::default());
-    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let id = "a".parse().unwrap();
+    let restart = Restart::Permanent;
+    let backoff = Backoff::default();
+    let strategy = Strategy::OneForOne;
+    let intensity = Intensity::default();
     let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
     TreeSpec::new("t".parse().unwrap(), root)
 }
 
 fn exited(desired: &Desired) -> Observation {
-    let (path, incarnation) = (desired.run[0].path.clone(), desired.run[0].incarnation);
-    let (ran, how) = (Duration::from_millis(5), ExitHow::Code(1));
+    let path = desired.run[0].path.clone();
+    let incarnation = desired.run[0].incarnation;
+    let ran = Duration::from_millis(5);
+    let how = ExitHow::Code(1);
     let exit = Exit::new(how, ran);
     Observation::Exited { path, incarnation, exit, started: Vec::new() }
 }
@@ -89,7 +94,8 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
         plane.panics_on_exit.store(true, Ordering::Relaxed);
         runner.observe(1, exited(&first)).await;
         assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
-        let (path, incarnation) = (first.run[0].path.clone(), first.run[0].incarnation);
+        let path = first.run[0].path.clone();
+        let incarnation = first.run[0].incarnation;
         runner.observe(2, Observation::Started { path, incarnation, pid: 5, is_ready: false }).await;
         assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 2 });
     });
@@ -166,7 +172,8 @@ fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
     simulated(async {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
-        let (path, incarnation) = (first.run[0].path.clone(), first.run[0].incarnation);
+        let path = first.run[0].path.clone();
+        let incarnation = first.run[0].incarnation;
         let started = Observation::Started { path, incarnation, pid: 5, is_ready: false };
         let applied = |through| LeaderWord::Applied { session: first.session, through };
         plane.stalls.send_replace(true);

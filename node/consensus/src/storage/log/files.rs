@@ -78,7 +78,8 @@ impl LogFiles {
     }
 
     pub(super) fn extent(&self) -> LogExtent {
-        let (stat, LogPositions { purged, last, .. }) = (self.log.stat(), self.positions());
+        let stat = self.log.stat();
+        let LogPositions { purged, last, .. } = self.positions();
         let files = stat.closed_chunks.iter().chain([&stat.open_chunk]);
         let files = files.map(|file| FileExtent { last: file.log_state.last().map(|id| id.index), bytes: file.size });
         LogExtent { purged: purged.map(|id| id.index), last: last.map(|id| id.index), files: files.collect() }
@@ -87,7 +88,8 @@ impl LogFiles {
     /// Reads the entries from `from` up to but not including `to`. The read stops after the entry that reaches `limit`
     /// bytes.
     pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for record in self.log.read(from, to) {
             let (id, RecordedPayload(stored)) = record.map_err(StorageError::io("read the log in", &self.folder))?;
             let payload = decode_payload(&stored)

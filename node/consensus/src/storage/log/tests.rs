@@ -110,7 +110,8 @@ async fn every_flipped_bit_refuses_to_open_and_is_named() {
     assert_eq!(bounds.len() - 1, 10, "checkpoint, vote, 3 entries, commit, truncation, entry, purge, entry");
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     for (record, span) in bounds.windows(2).enumerate() {
-        let (begin, after) = (span[0], span[1]);
+        let begin = span[0];
+        let after = span[1];
         // Test the record first as the last one in the file, and then with intact records after it.
         for end in [after, good.len()] {
             file.set_len(end as u64).unwrap();
@@ -146,7 +147,8 @@ async fn a_torn_end_is_cut_and_what_was_acknowledged_before_stays() {
             match open(folder.path()) {
                 Ok(mut log) => {
                     assert_eq!(all(&mut log).await, before, "{end} bytes and {zeros} zeros");
-                    let (whole, size) = (bounds[bounds.len() - 2] as u64, torn.len() as u64);
+                    let whole = bounds[bounds.len() - 2] as u64;
+                    let size = torn.len() as u64;
                     let cuts: Vec<_> = log.cuts().iter().map(|cut| (cut.offset, cut.bytes)).collect();
                     let torn = (size > whole).then(|| (whole, size - whole));
                     assert_eq!(cuts, Vec::from_iter(torn), "it says what it cut");
@@ -183,7 +185,8 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let mut log = open(folder.path()).unwrap();
     let whole = all(&mut log).await;
     drop(log);
-    let (name, begun) = (last, fs::read(before).unwrap());
+    let name = last;
+    let begun = fs::read(before).unwrap();
     let first = record_bounds(&begun)[1];
     for bytes in [0, 1, first - 1] {
         // Opening the log has begun a new last file, so remove that first.

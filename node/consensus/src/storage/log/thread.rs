@@ -42,8 +42,10 @@ struct Syncs {
 impl StorageThread {
     #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
     pub(super) fn start(files: LogFiles) -> io::Result<Self> {
-        let ((jobs, queue), files) = (unbounded_channel(), Arc::new(Mutex::new(files)));
-        let (shared, mut thread) = (files.clone(), None);
+        let (jobs, queue) = unbounded_channel();
+        let files = Arc::new(Mutex::new(files));
+        let shared = files.clone();
+        let mut thread = None;
         match played::surroundings() {
             Some(played) => drop(tokio::spawn(simulate(played, shared, queue))),
             None => {
@@ -87,7 +89,9 @@ impl StorageThread {
         disk: &Disk,
         answer: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
-        let (syncs, disk, jobs) = (self.syncs.clone(), disk.clone(), self.jobs.clone());
+        let syncs = self.syncs.clone();
+        let disk = disk.clone();
+        let jobs = self.jobs.clone();
         count(&syncs, &disk, true);
         let answer = Flushed::new(move |result| {
             count(&syncs, &disk, false);

@@ -53,7 +53,8 @@ impl SnapshotStore {
         // The previous process may have died between renaming a snapshot and syncing the folder. The rename must
         // survive a power failure before any entries are purged from the log.
         folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
-        let (folder, current) = (folder.to_owned(), Mutex::new(current));
+        let folder = folder.to_owned();
+        let current = Mutex::new(current);
         Ok(Self { shared: Arc::new(Shared { folder, current, adopting: Mutex::new(()), made: AtomicU64::new(0) }) })
     }
 
@@ -181,7 +182,8 @@ impl Unfinished {
         self.file.sync_all().map_err(StorageError::io("sync", path))?;
         let bytes = self.file.metadata().map_err(StorageError::io("read the size of", path))?.len();
         let file = self.file.try_clone().map_err(StorageError::io("open", path))?;
-        let (unadopted, adopted) = (Mutex::new(Some(path.clone())), path.with_file_name(CURRENT));
+        let unadopted = Mutex::new(Some(path.clone()));
+        let adopted = path.with_file_name(CURRENT);
         self.is_handed_over = true;
         Ok(Snapshot { content: Arc::new(DropAside::new(SnapshotContent { header, bytes, file, unadopted, adopted })) })
     }
