@@ -76,7 +76,31 @@ impl fmt::Display for Outcomes {
     }
 }
 
+/// Whether `ids` continue a log that ends with `last`. Each must have the next index, and no earlier leader.
+pub(crate) fn are_consecutive(mut last: Option<LogId>, ids: impl IntoIterator<Item = LogId>) -> bool {
+    ids.into_iter().all(|id| match last.replace(id) {
+        Some(before) => id.index.checked_sub(1) == Some(before.index) && id.leader_id >= before.leader_id,
+        None => id.index == 0,
+    })
+}
+
 /// Converts an instant of openraft to tokio's type, which openraft hides.
 pub fn moment(of_raft: openraft::type_config::alias::InstantOf<Types>) -> tokio::time::Instant {
     tokio::time::Instant::now() - openraft::Instant::elapsed(&of_raft)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_with_a_gap_a_repetition_or_an_earlier_leader_are_not_consecutive() {
+        let id = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
+        assert!(are_consecutive(None, [id(0, 0), id(1, 1), id(1, 2)]));
+        assert!(are_consecutive(Some(id(2, 5)), []));
+        assert!(!are_consecutive(None, [id(1, 1)]));
+        for wrong in [id(2, 8), id(2, 6), id(1, 7)] {
+            assert!(!are_consecutive(Some(id(2, 5)), [id(2, 6), wrong]), "{wrong}");
+        }
+    }
 }

@@ -31,7 +31,7 @@ use pando_protocol::session::Members;
 use tokio::time::{interval, timeout};
 
 use super::Raft;
-use super::types::{LogId, Membership, RaftId, Types, Vote};
+use super::types::{LogId, Membership, RaftId, Types, Vote, are_consecutive};
 use super::votes::Election;
 use super::wire::{
     self, Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Envelope, Introduction, Request, SnapshotHeader,
@@ -192,6 +192,9 @@ impl Service {
         }
         let request = wire::append_request(header, entries);
         let ids = request.entries.iter().map(|entry| entry.log_id);
+        if !are_consecutive(request.prev_log_id, ids.clone()) {
+            return Err(invalid("the entries of an append do not follow each other".to_owned()));
+        }
         self.log.ensure_agrees(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
         Ok(Some(request))
     }
