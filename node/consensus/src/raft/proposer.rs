@@ -255,6 +255,14 @@ impl Proposer {
             // unknown outcome, and not a failure.
             Ok(()) => match outcome.await {
                 Ok(Ok(response)) => {
+                    debug_assert!(
+                        response.log_id.leader_id == *id,
+                        "an entry must be written in the leadership that stamped it"
+                    );
+                    debug_assert!(
+                        self.published.borrow().applied >= Some(response.log_id),
+                        "the state must be published before a command is answered"
+                    );
                     self.took.note(handed_over.elapsed());
                     Some(response.data)
                 }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::sealed::Sealed;
-use super::types::{CommittedLeaderId, Entry, LogId, Membership, Outcomes, Types};
+use super::types::{CommittedLeaderId, Entry, LogId, Membership, Outcomes, Types, are_consecutive};
 use crate::control::{EventFeed, Published};
 use crate::instruments::{Durations, Instruments};
 use crate::storage::StorageError;
@@ -204,6 +204,12 @@ impl StateMachine {
     fn apply_entry(&mut self, entry: Entry) -> Result<(Outcomes, Vec<Event>), CodecError> {
         let Entry { log_id, payload } = entry;
         debug_assert!(self.applied < Some(log_id), "{log_id} is applied twice or out of order");
+        // Openraft's test suite for storage applies entries with gaps.
+        debug_assert!(
+            cfg!(test) || are_consecutive(self.applied, [log_id]),
+            "applied indexes must rise one by one, but {log_id} follows {:?}",
+            self.applied
+        );
         let result = match payload {
             EntryPayload::Blank => Default::default(),
             EntryPayload::Membership(membership) => {
@@ -212,8 +218,15 @@ impl StateMachine {
             }
             EntryPayload::Normal(sealed) => {
                 let before = self.cluster.head.now;
+                let rules_before = self.cluster.head.rules;
+                let id_before = self.cluster.head.cluster_id;
                 let result = apply_batch(self.rules, &mut self.cluster, &sealed)?;
                 debug_assert!(self.cluster.head.now >= before, "cluster time went back at {log_id}");
+                debug_assert!(self.cluster.head.rules >= rules_before, "the version of the rules must never go back");
+                debug_assert!(
+                    id_before.is_none() || self.cluster.head.cluster_id == id_before,
+                    "a cluster must never change its id"
+                );
                 for (position, text) in &result.panics {
                     tracing::error!(index = log_id.index, position, text, "a command panicked and was left out");
                 }
@@ -352,6 +365,10 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        debug_assert!(
+            self.snapshots.current().is_none_or(|stored| stored.header().applied <= self.applied),
+            "a new snapshot must never be older than the stored one"
+        );
         let header = self.header();
         let cluster = self.cluster.clone();
         let took = self.instruments.snapshot.clone();
@@ -377,6 +394,7 @@ impl RaftStateMachine<Types> for StateMachine {
             })
             .await?;
         let Header { applied, membership, rules: _ } = header;
+        debug_assert!(applied >= self.applied, "an installed snapshot must never take the state back");
         self.at = carried_over(self.cluster.head.now, self.at, cluster.head.now);
         let former = std::mem::replace(&mut self.cluster, cluster);
         self.applied = applied;

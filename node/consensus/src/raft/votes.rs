@@ -165,6 +165,10 @@ impl RaftLogStorage<Types> for VotingLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        debug_assert!(
+            !self.election.0.borrow().is_writing,
+            "a vote must be on disk before any later entry is appended"
+        );
         self.log.append(entries, callback).await
     }
 

@@ -108,7 +108,14 @@ impl DeliveryFeed {
             }
         }
         let hands = deliveries(&cluster, &self.node, *session, *newest, BYTES_AT_ONCE);
-        // Only a single delivery can exceed `BYTES_AT_ONCE`.
+        debug_assert!(
+            hands.first().is_none_or(|first| first.number > *newest) && hands.is_sorted_by(|a, b| a.number < b.number),
+            "a stream must send each delivery once, and in order"
+        );
+        debug_assert!(
+            hands.len() == 1 || hands.iter().map(|hand| hand.payload.len() as u64).sum::<u64>() <= BYTES_AT_ONCE,
+            "only a single delivery may exceed the bytes that are counted against the runner's window"
+        );
         self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| (hand.payload.len() + MAX_STATE) as u64);
         *newest = match hands.last() {
             Some(hand) => hand.number,

@@ -48,6 +48,13 @@ struct ReceivedBeat {
     answer: mpsc::Sender<LeaderWord>,
 }
 
+/// The result of a proof of leadership, and the beats that have waited for it.
+struct ProofResult {
+    beats: Vec<ReceivedBeat>,
+    began: Instant,
+    is_proven: bool,
+}
+
 impl LeaseTaskHandle {
     /// Queues a beat that has just arrived. If the task answers it, the answer goes to `answer`.
     pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
@@ -121,7 +128,7 @@ impl LeaseTask {
         let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
         let mut reconcile_at = Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
-        let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
+        let (proofs, mut proven) = mpsc::channel::<ProofResult>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
         let mut waiting: Vec<ReceivedBeat> = Vec::new();
         let mut is_proving = false;
@@ -171,10 +178,10 @@ impl LeaseTask {
                         leases.renew_all(Instant::now());
                     }
                 }
-                Some((beats, is_proven)) = proven.recv() => {
+                Some(proof) = proven.recv() => {
                     is_proving = false;
                     leases.detect_pause(Instant::now());
-                    if is_proven { self.answer_beats(&mut leases, beats); }
+                    if proof.is_proven { self.answer_beats(&mut leases, proof); }
                 }
                 Some((key, is_over)) = ended.recv() => {
                     if is_over { leases.remove(&key) } else { leases.not_ended(Instant::now(), &key) }
@@ -204,21 +211,26 @@ impl LeaseTask {
         nodes.iter().flat_map(of).collect()
     }
 
-    fn prove(&self, urgency: Urgency, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
+    fn prove(&self, urgency: Urgency, beats: Vec<ReceivedBeat>, done: mpsc::Sender<ProofResult>) {
         let control = self.control.clone();
         let limit = self.lease;
         drop(tokio::spawn(async move {
+            let began = Instant::now();
             let is_proven = tokio::time::timeout(limit, control.prove(urgency)).await.unwrap_or(false);
-            _ = done.send((beats, is_proven)).await;
+            _ = done.send(ProofResult { beats, began, is_proven }).await;
         }));
     }
 
     /// Answers the beats that arrived before a successful proof of leadership began. Even the answer "this session is
     /// over" needs that proof, because a deposed leader does not know the sessions that its successor has granted.
-    fn answer_beats(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
+    fn answer_beats(&self, leases: &mut Leases, proof: ProofResult) {
         // Clone only the nodes. If this thread held the last reference to a whole state, it would have to free it.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
-        for ReceivedBeat { key, number, answered_age, arrived, answer } in beats {
+        for ReceivedBeat { key, number, answered_age, arrived, answer } in proof.beats {
+            debug_assert!(
+                proof.is_proven && arrived <= proof.began,
+                "a beat must be answered only with a proof of leadership that began after its arrival"
+            );
             let (node, session) = &key;
             // If the runner's queue is full, the answer is dropped. The next beat gets another one.
             if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {

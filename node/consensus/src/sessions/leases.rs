@@ -24,6 +24,8 @@ pub type Key = (NodeName, SessionId);
 #[derive(Debug)]
 pub struct Leases {
     lease: Duration,
+    /// When this leadership began.
+    began: Instant,
     states: BTreeMap<Key, LeaseState>,
     /// When the newest answered beat of each session arrived.
     last_beats: BTreeMap<Key, Instant>,
@@ -44,7 +46,7 @@ impl Leases {
     pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
         let until = now + lease + MARGIN;
         let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
-        Self { lease, states, last_beats: BTreeMap::new(), last_check: now }
+        Self { lease, began: now, states, last_beats: BTreeMap::new(), last_check: now }
     }
 
     /// Checks whether the leader was paused for more than a fifth of a lease since the last call. It may then have
@@ -135,6 +137,14 @@ impl Leases {
         for (key, state) in &mut self.states {
             let (LeaseState::Until(at) | LeaseState::Ending { again: Some(at) }) = state else { continue };
             if *at <= now {
+                if matches!(state, LeaseState::Until(_)) {
+                    let full = self.lease + MARGIN;
+                    debug_assert!(self.began + full <= now, "a new leader must give every session a full lease");
+                    debug_assert!(
+                        self.last_beats.get(key).is_none_or(|beat| *beat + full <= now),
+                        "a session must last for the lease and the margin after its last answered beat"
+                    );
+                }
                 *state = LeaseState::Ending { again: None };
                 overdue.push(key.clone());
             }

@@ -36,6 +36,10 @@ impl SentAssignments {
         let id = self.under.0;
         let before = std::mem::replace(&mut self.members, cluster.members.clone());
         let session = cluster.session(node, id)?;
+        debug_assert!(
+            self.last.is_none_or(|(revision, _)| revision <= session.revision),
+            "the revision of a session must never go back"
+        );
         if self.last.is_some_and(|(revision, _)| revision == session.revision) {
             return None;
         }

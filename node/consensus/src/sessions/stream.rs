@@ -371,6 +371,10 @@ impl SessionStream {
             Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },
             None => Command::GrantSession(request),
         };
+        debug_assert!(
+            !self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })),
+            "a runner must have at most one grant under way"
+        );
         let reply = self.control.submit_in(round, command).await;
         self.under_way.push_back((ProposedMessage::Session { nonce }, reply));
         None

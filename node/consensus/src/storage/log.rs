@@ -55,7 +55,7 @@ use super::error::StorageError;
 use super::format::{StoredLogId, StoredVote, encode_payload};
 use super::wal::RecordedPayload;
 use crate::instruments::{Durations, Instruments};
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, Types, Vote, are_consecutive};
 
 /// The most bytes of entries that one read for replication returns. The entry that reaches the limit is still included.
 pub const READ_LIMIT: usize = 1 << 20;
@@ -285,6 +285,10 @@ impl LogStore {
             if from >= to || !state.holds_beyond(from) {
                 return Ok(Vec::new());
             }
+            debug_assert!(
+                state.tail.last_index().is_none_or(|index| Some(index) == state.positions.last.map(|last| last.index)),
+                "the entries in memory must end with the last entry of the log"
+            );
             if let Some(entries) = state.tail.read(from, to, limit) {
                 return Ok(entries);
             }
@@ -386,6 +390,7 @@ impl RaftLogStorage<Types> for LogStore {
         let (answer, synced) = oneshot::channel();
         {
             let mut state = self.state();
+            debug_assert!(state.positions.vote <= Some(vote), "a saved vote must never go back");
             state.positions.vote = Some(vote);
             self.write(&mut state, LogChange::Vote(vote), |result| _ = answer.send(result));
         }
@@ -423,6 +428,13 @@ impl RaftLogStorage<Types> for LogStore {
         let taken =
             unsynced_budget.clone().acquire_many_owned(bytes.unwrap_or(u32::MAX)).await.map_err(io::Error::other)?;
         let mut state = self.state();
+        debug_assert!(
+            state
+                .positions
+                .last
+                .is_none_or(|last| are_consecutive(Some(last.into()), entries.iter().map(|entry| entry.log_id))),
+            "appended entries must directly follow the last entry of the log"
+        );
         state.positions.last = records.last().map(|(id, _)| *id).or(state.positions.last);
         // Unsynced entries stay in the tail. A leader whose disk hangs can thus still replicate and apply them.
         state.tail.extend(entries, most_unsynced - unsynced_budget.available_permits() + RECENT_BYTES);
@@ -447,6 +459,7 @@ impl RaftLogStorage<Types> for LogStore {
             let path = self.shared.folder.to_path_buf();
             return Err(StorageError::LostByCluster { path, first: first_gone, last: committed.index }.into());
         }
+        debug_assert!(state.positions.purged <= last, "a truncation must never reach into the purged entries");
         state.positions.last = last;
         state.tail.truncate(first_gone);
         self.write(&mut state, LogChange::Truncate(first_gone), drop);

@@ -197,6 +197,11 @@ impl Retention {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent().await?;
         let current = self.snapshots.current();
+        // The log is read first. A purge between the two reads thus cannot seem to pass the snapshot.
+        debug_assert!(
+            log.purged <= current.as_ref().and_then(|snapshot| snapshot.header().applied).map(|id| id.index),
+            "a purge must never pass the stored snapshot"
+        );
         let metrics = raft.metrics().borrow_watched().clone();
         Ok(DiskReading {
             log,

@@ -47,6 +47,11 @@ impl Tail {
         }
     }
 
+    /// The index of the newest entry, or `None` if the tail is empty.
+    pub(super) fn last_index(&self) -> Option<u64> {
+        self.entries.back().map(|entry| entry.log_id.index)
+    }
+
     /// Reads the entries from `from` up to but not including `to`, until `limit` bytes are reached. Returns `None` if
     /// the tail is empty or begins after `from`.
     pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
