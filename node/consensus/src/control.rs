@@ -441,8 +441,8 @@ impl Control {
         self.leadership.borrow().votes
     }
 
-    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `permit` is
-    /// the share of a byte budget that the caller has reserved for the command.
+    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `permit`
+    /// is the share of a byte budget that the caller has reserved for the command.
     pub async fn submit(
         &self,
         command: Command,

@@ -1,6 +1,7 @@
 //! The hooks through which the simulator replaces the threads and the sockets of nodes.
 //!
-//! A shipped node never calls [`install`]. The simulator runs many nodes on one thread, and knows which of them is asking.
+//! A shipped node never calls [`install`]. The simulator runs many nodes on one thread, and knows which of them is
+//! asking.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The threads of a node and their priorities. Work that grows with the data never runs on a thread that keeps leases alive.
+//! The threads of a node and their priorities. Work that grows with the data never runs on a thread that keeps leases
+//! alive.
 //!
 //! | thread | nice | what it does |
 //! | --- | --- | --- |
@@ -14,9 +15,9 @@
 //! | `pando-stderr` | as started | writes the node's own log |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
-//! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread that loses the
-//! processor while it holds a lock, the allocator's for example, must get it back soon. The guard is started from `pando-lease`, so
-//! children keep the priority with which the node was started.
+//! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread
+//! that loses the processor while it holds a lock, the allocator's for example, must get it back soon. The guard is
+//! started from `pando-lease`, so children keep the priority with which the node was started.
 //!
 //! Unit tests and simulations do not call [`start`]. Every function here then uses the caller's own runtime.
 
@@ -49,8 +50,8 @@ pub enum Pool {
     Read,
 }
 
-/// Threads that only do file operations, so that a hanging disk takes no thread from anything else. Each kind has its own
-/// threads: a small write must not wait behind large ones, and a frozen file system can still be read.
+/// Threads that only do file operations, so that a hanging disk takes no thread from anything else. Each kind has its
+/// own threads: a small write must not wait behind large ones, and a frozen file system can still be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskThreads {
     /// For operations of a fixed size.
@@ -128,7 +129,8 @@ impl Pool {
         }
     }
 
-    /// Runs a future in this pool and waits for it. If the caller gives up, the future is dropped. A panic is passed on.
+    /// Runs a future in this pool and waits for it. If the caller gives up, the future is dropped. A panic is passed
+    /// on.
     pub async fn run<T: Send + 'static>(self, future: impl Future<Output = T> + Send + 'static) -> T {
         let future = future.map(boxed_result).boxed();
         unboxed(self.run_boxed(future).await)
@@ -154,7 +156,8 @@ impl Pool {
 
 #[expect(clippy::disallowed_methods, reason = "the way to these threads")]
 impl DiskThreads {
-    /// Does a step on one of these threads. A step that has begun continues if the caller gives up. A panic is passed on.
+    /// Does a step on one of these threads. A step that has begun continues if the caller gives up. A panic is passed
+    /// on.
     pub async fn run<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
         unboxed(self.run_boxed(boxed_step(step)).await)
     }
@@ -177,8 +180,8 @@ impl DiskThreads {
     }
 }
 
-/// A value that is dropped on the disk threads. Closing the last descriptor of a removed file frees its blocks, and that
-/// waits for the disk like a write.
+/// A value that is dropped on the disk threads. Closing the last descriptor of a removed file frees its blocks, and
+/// that waits for the disk like a write.
 #[derive(Debug)]
 pub struct DropAside<T: Send + 'static>(Option<T>);
 
@@ -251,8 +254,8 @@ async fn joined(task: JoinHandle<BoxedResult>) -> BoxedResult {
     }
 }
 
-/// Does a long step on this thread while another thread of the pool takes over its other tasks. That costs some microseconds.
-/// The step must not touch a disk.
+/// Does a long step on this thread while another thread of the pool takes over its other tasks. That costs some
+/// microseconds. The step must not touch a disk.
 pub fn stand_aside<T>(step: impl FnOnce() -> T) -> T {
     let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_threads { tokio::task::block_in_place(step) } else { step() }

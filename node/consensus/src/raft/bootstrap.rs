@@ -87,8 +87,8 @@ pub enum Decision {
 /// The answer of a voter, or the reason why there is none.
 pub type IntroductionResult = Result<Introduction, String>;
 
-/// Decides whether to create the cluster. `answers` has one entry for each configured voter, including `own`. `exists` is
-/// true if a sign of an existing cluster has arrived.
+/// Decides whether to create the cluster. `answers` has one entry for each configured voter, including `own`. `exists`
+/// is true if a sign of an existing cluster has arrived.
 pub fn decide(
     own: &NodeName,
     configured: &Configured,

@@ -27,8 +27,8 @@ const LONGEST_STALL: Duration = Duration::from_secs(30);
 /// `silence`, it names no leader, because another voter may lead by then.
 ///
 /// `known` is the newest list of members that the cluster has sent. A voter that was removed while it was away learns
-/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts as
-/// a voter before the first membership exists.
+/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts
+/// as a voter before the first membership exists.
 ///
 /// This returns only if Raft's core or the state machine has stopped. The error gives the reason, and the process must
 /// then exit.

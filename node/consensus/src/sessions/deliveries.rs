@@ -83,8 +83,8 @@ impl DeliveryFeed {
         }
     }
 
-    /// The next deliveries for the runner, or the version of the rules that must precede them. Returns `None` if there are
-    /// no deliveries, if its window is full, or if this node does not lead.
+    /// The next deliveries for the runner, or the version of the rules that must precede them. Returns `None` if there
+    /// are no deliveries, if its window is full, or if this node does not lead.
     fn next(&mut self) -> Option<LeaderWord> {
         let (session, newest) = self.sent.as_mut()?;
         self.control.led_round()?;

@@ -70,8 +70,8 @@ impl Leases {
         }
     }
 
-    /// The longest time that the caller may leave between two calls of [`Self::detect_pause`], so that no gap counts as a
-    /// pause.
+    /// The longest time that the caller may leave between two calls of [`Self::detect_pause`], so that no gap counts as
+    /// a pause.
     pub fn longest_gap(&self) -> Duration {
         self.lease / 10
     }

@@ -1,7 +1,8 @@
 //! Decides when one runner gets the routes of the services.
 //!
 //! Every node gets the whole table, which names every node. With a thousand nodes, one change makes tens of megabytes.
-//! Beats and heartbeats must not wait behind these, so each stream waits for a random time and then takes the newest table.
+//! Beats and heartbeats must not wait behind these, so each stream waits for a random time and then takes the newest
+//! table.
 
 use std::sync::Arc;
 use std::time::Duration;

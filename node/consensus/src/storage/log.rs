@@ -214,8 +214,9 @@ impl LogStore {
         Err(StorageError::Contradiction { path: self.shared.folder.to_path_buf(), what })
     }
 
-    /// Refuses a log that raises the rules beyond `known` after the entry `after`. This build would apply the later entries by
-    /// other rules than the voters that wrote them, and Raft would notice only after it has voted. Blocks on the disk.
+    /// Refuses a log that raises the rules beyond `known` after the entry `after`. This build would apply the later
+    /// entries by other rules than the voters that wrote them, and Raft would notice only after it has voted. Blocks on
+    /// the disk.
     pub fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
         self.shared.thread.files().ensure_known_rules(after, known)
     }

@@ -1,7 +1,7 @@
 //! Compares the wall clock with the clocks of the voters.
 //!
-//! A node remembers what each voter's clock showed, and carries that forward on its own monotonic clock. It therefore notices a
-//! jump of its own clock at the next reading, before a wrong time can reach the log.
+//! A node remembers what each voter's clock showed, and carries that forward on its own monotonic clock. It therefore
+//! notices a jump of its own clock at the next reading, before a wrong time can reach the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

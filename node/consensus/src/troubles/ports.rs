@@ -1,6 +1,7 @@
 //! Finds nodes whose TCP port is blocked, and remembers the nodes that services should try last.
 //!
-//! The leader tries the ports of the other nodes in turn. Every node tries a port again after a connection to it has failed.
+//! The leader tries the ports of the other nodes in turn. Every node tries a port again after a connection to it has
+//! failed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};

@@ -20,8 +20,8 @@ impl Capacity {
     pub fn of(memory: MemoryReading, weight: u64) -> Self {
         // A voter holds two states while it writes or installs a snapshot, and the allocator rounds sizes up.
         let planned = memory.usable.saturating_sub(WITHOUT_STATE) / 3;
-        // Specs, and small messages with ids and headers, take several times their weight. So the state may grow only by a quarter of what
-        // the process has to spare, and has to shrink if it has nothing.
+        // Specs, and small messages with ids and headers, take several times their weight. So the state may grow only
+        // by a quarter of what the process has to spare, and has to shrink if it has nothing.
         let now = (weight + memory.usable / 16 * 3).saturating_sub(memory.used / 4);
         Self { planned, now: planned.min(now), limit: memory.to_string() }
     }

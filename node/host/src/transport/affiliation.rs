@@ -220,8 +220,8 @@ fn compare(ends: &ConnectionEnds, ours: &Card, theirs: &Card) -> Verdict {
     }
 }
 
-/// A cluster that a wiped voter has founded does not list the other voters of the first cluster, so this is never true for them.
-/// A voter that is left over from a replaced cluster has no leader, so it cannot stop the new cluster.
+/// A cluster that a wiped voter has founded does not list the other voters of the first cluster, so this is never true
+/// for them. A voter that is left over from a replaced cluster has no leader, so it cannot stop the new cluster.
 fn is_superseded(ConnectionEnds { own, peer, .. }: &ConnectionEnds, ours: &Card, theirs: &Card) -> bool {
     let we_list = |node: &NodeName| ours.members.iter().any(|member| member.name == *node);
     let is_our_place = |member: &Member| member.name == *own && Some(&member.address) == ours.address.as_ref();

@@ -92,8 +92,8 @@ impl Cluster {
     }
 }
 
-/// A free address that a node can open again after its restart. The kernel could lend a port of its own choice to another test
-/// meanwhile. Each process has its own loopback address, and gives out each port once.
+/// A free address that a node can open again after its restart. The kernel could lend a port of its own choice to
+/// another test meanwhile. Each process has its own loopback address, and gives out each port once.
 pub fn reusable_address() -> SocketAddr {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();

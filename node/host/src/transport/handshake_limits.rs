@@ -8,7 +8,8 @@ use std::time::Duration;
 use quinn::Incoming;
 use tokio::time::Instant;
 
-/// From this many handshakes on, a caller must first show that it receives packets at its address. That costs one round trip.
+/// From this many handshakes on, a caller must first show that it receives packets at its address. That costs one round
+/// trip.
 const UNPROVEN: usize = 128;
 /// The most handshakes for one address, so that a single slow host cannot lock the others out.
 const PER_ADDRESS: usize = 256;

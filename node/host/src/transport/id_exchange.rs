@@ -96,8 +96,8 @@ pub(super) async fn respond(
 
 /// Returns whether a stream may be served. It waits if only one of the two nodes has a cluster id so far.
 ///
-/// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver. Nor do the
-/// requests that a new node passes on, so that its clients learn at once that it has not joined.
+/// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver. Nor do
+/// the requests that a new node passes on, so that its clients learn at once that it has not joined.
 pub(super) async fn admit(
     affiliation: &Affiliation,
     channel: Channel,

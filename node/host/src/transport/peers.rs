@@ -351,8 +351,8 @@ impl Slot {
     }
 }
 
-/// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes when its last
-/// stream has ended.
+/// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes
+/// when its last stream has ended.
 async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: usize, unused: Duration) {
     loop {
         tokio::time::sleep(unused).await;

@@ -39,8 +39,8 @@ pub(super) async fn connect_with<T, F: Future<Output = io::Result<T>>>(
 
 /// Connects to one address, but never to itself.
 ///
-/// If nothing listens on a port of this machine, Linux may choose that same port as the source. The socket then receives
-/// what it sends, and keeps the port from the server that is about to listen there.
+/// If nothing listens on a port of this machine, Linux may choose that same port as the source. The socket then
+/// receives what it sends, and keeps the port from the server that is about to listen there.
 pub async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     connect_from(if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? }, address).await
 }

@@ -208,8 +208,8 @@ impl LogFiles {
 
 /// Makes the next read of a file come from the disk.
 ///
-/// Linux reports a failed write-back only once. It then keeps the pages as if they were written, and a later fsync succeeds. A node
-/// that starts again after such an error would read entries from memory that its disk does not have.
+/// Linux reports a failed write-back only once. It then keeps the pages as if they were written, and a later fsync
+/// succeeds. A node that starts again after such an error would read entries from memory that its disk does not have.
 pub(super) fn forget_cached(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
     file.sync_data()?; // Only clean pages are dropped.
