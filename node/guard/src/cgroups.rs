@@ -6,7 +6,8 @@
 //!                                        └─ 8/
 //! ```
 //!
-//! A cgroup can have processes or pass controllers down, but not both. So the node first moves itself into a leaf.
+//! A cgroup can either contain processes or enable controllers for its child cgroups, but not both. So the node first
+//! moves itself into a leaf.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 mod delegation;
@@ -26,10 +27,10 @@ pub use self::run::RunCgroup;
 use crate::marks::limit_of;
 use crate::procfs;
 
-/// What a node has found out about its cgroup. The default is a node without cgroups.
+/// The cgroups that a node may use for its runs. The default is a node without cgroups.
 #[derive(Debug, Clone, Default)]
 pub struct Cgroups {
-    /// The cgroup above all runs.
+    /// The parent of the cgroups of all runs.
     runs: Option<PathBuf>,
     /// The limits that the node can enforce.
     pub enforcement: Arc<Enforcement>,
@@ -66,13 +67,13 @@ impl Cgroups {
         Self { runs: runs.ok(), enforcement: Arc::new(Enforcement { abilities, cgroup_problem }) }
     }
 
-    /// The cgroup for a run, if this node has cgroups. Its reaper creates it.
+    /// The path of the cgroup for a run, if this node has cgroups. The run's reaper creates the cgroup.
     pub fn of_run(&self, incarnation: Incarnation) -> Option<RunCgroup> {
         Some(RunCgroup(self.runs.as_ref()?.join(incarnation.to_string())))
     }
 }
 
-/// The cgroup above all runs of an earlier node process with this mark, if it still exists.
+/// The parent cgroup of the runs of an earlier node process with this mark, if that cgroup still exists.
 pub fn left_over(mark: &str) -> Option<RunCgroup> {
     Some(runs_folder(&delegation::own_cgroup()?, mark)).filter(|runs| runs.exists()).map(RunCgroup)
 }
@@ -82,7 +83,7 @@ fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
     fs::create_dir_all(&leaf)?;
     for tries_left in (0..MOVE_TRIES).rev() {
         for pid in members(top) {
-            // The process may have ended. If it stays, the next step fails.
+            // The move fails if the process has ended. If a living process stays behind, the next step fails.
             _ = write(&leaf.join("cgroup.procs"), pid.as_raw_nonzero());
         }
         match pass_controllers_down(top) {
@@ -101,7 +102,8 @@ fn pass_controllers_down(cgroup: &Path) -> io::Result<()> {
     available.try_for_each(|name| write(&cgroup.join("cgroup.subtree_control"), format!("+{name}")))
 }
 
-/// The nodes of `pando dev` share one cgroup, so the name depends on the data folder.
+/// The path of the parent cgroup of all runs. The nodes of `pando dev` share one cgroup, so the name depends on the
+/// mark of the data folder.
 fn runs_folder(top: &Path, mark: &str) -> PathBuf {
     top.join(format!("runs-{:x}", limit_of(mark.as_bytes())))
 }
@@ -114,12 +116,13 @@ fn lists(file: &Path, message: &str) -> bool {
     fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|found| found == message))
 }
 
-/// The kernel needs the whole value in one call.
+/// Writes a value to a cgroup file. The kernel needs the whole value in one system call.
 fn write(file: &Path, value: impl ToString) -> io::Result<()> {
     File::options().write(true).open(file)?.write_all(value.to_string().as_bytes())
 }
 
 const LEAF: &str = "pando-node";
 const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
-/// The kernel may call a cgroup busy for a moment after its last process has left.
+/// The number of attempts to enable the controllers. The kernel may report a cgroup as busy for a moment after its last
+/// process has left.
 const MOVE_TRIES: u32 = 25;

@@ -1,7 +1,7 @@
 //! The user, the limits and the secrets of a process that is about to start.
 //!
-//! The reaper prepares them. So a user database or a disk that hangs holds up only this run, and no secret passes
-//! through the node.
+//! The reaper prepares these settings. A user database or a disk that hangs therefore delays only this run, and no
+//! secret passes through the node.
 #![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use super::messages::{Confinement, StartOrder};
 use super::sys::accounts;
 use super::{ownership, variable_file};
 
-/// A [`Confinement`] for which only system calls of the new process remain.
+/// A [`Confinement`] whose lookups and file reads are done. The new process applies it with a few system calls.
 #[derive(Debug, Default)]
 pub struct PreparedConfinement {
     cgroup: Option<File>,
@@ -42,7 +42,8 @@ struct RunAccount {
 }
 
 impl PreparedConfinement {
-    /// Prepares it, and adds the variables from files and those of the user to `environment`.
+    /// Looks up the user, reads the secrets and creates the cgroup. Adds the variables from files, and those that
+    /// describe the user, to `environment`.
     pub fn prepare(order: &StartOrder, output: &[OwnedFd], environment: &mut Vec<Vec<u8>>) -> Result<Self, String> {
         let Confinement { run_as, umask, env_files, limits, cgroup, .. } = order.confinement.as_ref();
         let mut prepared = Self { umask: *umask, open_files: limits.open_files, ..Self::default() };
@@ -79,7 +80,8 @@ impl PreparedConfinement {
         Ok(())
     }
 
-    /// Changes the user for good. The process enters the child's folder first, because it may not reach it afterwards.
+    /// Changes the user permanently. The process enters the child's folder first, because the new user may not be able
+    /// to reach it.
     pub fn become_user(&self) -> io::Result<()> {
         if let Some((folder, _)) = &self.own_folder {
             rustix::process::fchdir(folder)?;
@@ -93,13 +95,14 @@ impl PreparedConfinement {
         Ok(())
     }
 
-    /// The way to the working folder after [`Self::become_user`].
+    /// The path by which the process reaches the working folder after [`Self::become_user`].
     pub fn way_to(&self, folder: &Path) -> PathBuf {
         let below = self.own_folder.as_ref().and_then(|(_, own)| folder.strip_prefix(own).ok());
         below.map_or_else(|| folder.to_owned(), |below| Path::new(".").join(below))
     }
 
-    /// Sets the umask. This comes last, because the folders that Pando creates may be shared with other children.
+    /// Sets the umask. Call this last, so that it does not apply to the folders that Pando creates. Other children may
+    /// share those.
     pub fn apply_umask(&self) {
         if let Some(umask) = self.umask {
             rustix::process::umask(Mode::from_raw_mode(umask.into()));
@@ -132,7 +135,7 @@ impl RunAccount {
         })
     }
 
-    /// Makes this user the owner of all that belongs to the run, and returns the child's folder.
+    /// Makes this user the owner of the run's folder, pipes and worker socket. Returns the child's folder.
     fn take_over(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<(OwnedFd, PathBuf)> {
         let Confinement { work, own_folder, worker_socket, .. } = order.confinement.as_ref();
         let (work, uid) = (Path::new(OsStr::from_bytes(work)), Some(self.uid.as_raw()));
@@ -168,14 +171,15 @@ fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>)
     Ok(())
 }
 
-/// Without the first flag, opening a named pipe would wait for a writer.
+/// The flags for opening a secret. Without `NONBLOCK`, opening a named pipe would wait for a writer.
 const WITHOUT_WAITING: OFlags = OFlags::NONBLOCK.union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
 
 fn open_secret(path: &str) -> io::Result<File> {
     Ok(rustix::fs::open(path, WITHOUT_WAITING, Mode::empty())?.into())
 }
 
-/// The child can change its own folder, and the reaper may run as root. So this follows no link.
+/// Opens a file in the child's own folder without following links. The child can change that folder, and the reaper may
+/// run as root.
 fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
     let mut parts = own_folder.split('/').chain(path.split('/')).filter(|part| !part.is_empty());
     parts.try_fold(File::open(work)?, |above, part| {

@@ -4,7 +4,7 @@
 //!   reaper ── runc, in the foreground ── process 1 of the container
 //! ```
 //!
-//! No daemon stands between them, so the reaper and the guard end a container like any other tree of processes.
+//! There is no container daemon, so the reaper and the guard end a container like any other process tree.
 #![expect(clippy::disallowed_methods, reason = "in the process of a run, which holds up only that run")]
 
 mod accounts;
@@ -36,34 +36,35 @@ use crate::{MARK_VARIABLE, ownership, sys};
 
 /// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on it.
 pub const SETTINGS_FILE: &str = "image.json";
-/// The root of the image in that folder.
+/// The subfolder of an unpacked image that holds its root file system.
 pub const CONTENT_FOLDER: &str = "content";
-/// The folder in which runc keeps its records.
+/// The folder in which runc stores the state of its containers.
 const RECORDS: &str = "/run/pando-runc";
 /// The exit code if the container cannot be prepared. Docker uses the same.
 const CANNOT_START: i32 = 125;
-/// The first byte of a report to the reaper. A sentence follows.
+/// The first byte of a failure report to the reaper. The error message follows it.
 pub(crate) const FAILURE_TAG: u8 = u8::MAX;
-/// The beginning of the names of the variables that are meant for the container.
+/// The prefix of the names of all variables that are meant for the container.
 const INSIDE: &str = "INSIDE_";
 
-/// What an image says about its process.
+/// The settings that an image has for its process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSettings {
-    /// Its entry point, followed by its command.
+    /// The entry point, followed by the command.
     pub command: Vec<String>,
-    /// Its variables, as `NAME=VALUE`.
+    /// The environment variables, as `NAME=VALUE`.
     pub env: Vec<String>,
-    /// Its working folder; empty for the root.
+    /// The working folder, or an empty string for the root.
     pub cwd: String,
     /// `USER` or `USER:GROUP`; empty for root.
     pub user: String,
 }
 
-/// What a run needs beside its command and its environment. It holds no secret, because it is an argument.
+/// The settings of a container, apart from its command and its environment. They are passed as a command-line argument,
+/// so they contain no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerPlan {
-    /// The number of the run.
+    /// The incarnation of the run.
     pub run: u64,
     /// The folder of the unpacked image.
     pub image: PathBuf,
@@ -71,41 +72,41 @@ pub struct ContainerPlan {
     pub work: PathBuf,
     /// The child's own folder, relative to `work`.
     pub own_folder: String,
-    /// The key `cwd`.
+    /// The spec key `cwd`.
     pub cwd: Option<String>,
     /// The user and the group, as the image knows them.
     pub run_as: RunAs,
-    /// The key `umask`.
+    /// The spec key `umask`.
     pub umask: Option<u16>,
-    /// The key `mounts`.
+    /// The spec key `mounts`.
     pub mounts: Vec<Mount>,
     /// The socket of a worker.
     pub worker_socket: Option<PathBuf>,
     /// The cgroup of the run, if the node has cgroups.
     pub cgroup: Option<RunCgroup>,
-    /// The limits of that cgroup.
+    /// The limits of the run's cgroup.
     pub limits: ResourceLimits,
 }
 
 impl ContainerPlan {
-    /// The command that runs `words` in a new container. A probe runs them in the container that exists.
+    /// The command line that runs `command` in a new container. For a probe, it runs `command` in the existing
+    /// container.
     pub fn command(&self, is_probe: bool, words: impl Iterator<Item = String>) -> Vec<String> {
         let verb = if is_probe { "exec" } else { "run" };
-        // The reaper is a copy of this program, also if an upgrade has replaced the file.
+        // The reaper is a fork of this program, so `/proc/self/exe` is the right build even after an upgrade has
+        // replaced the file.
         let own = ["/proc/self/exe", "container", verb, &serde_json::to_string(self).unwrap_or_default()];
         own.into_iter().map(String::from).chain(words).collect()
     }
 }
 
-/// The folder for all that the container of a run writes, relative to `work`. It is deleted when the run has ended.
+/// The folder that holds the files which the container of a run writes, relative to `work`. The node deletes it when
+/// the run has ended.
 pub fn changes_folder(run: u64) -> String {
     format!(".runs/{run}-container")
 }
 
-/// The program runc, if this process can run containers with it.
-///
-/// # Errors
-/// A sentence that says what is missing.
+/// The path of runc, if this process can run containers. The error says what is missing.
 pub fn find_runc() -> Result<PathBuf, &'static str> {
     let may_mount = capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
     if !geteuid().is_root() || !may_mount {
@@ -116,7 +117,7 @@ pub fn find_runc() -> Result<PathBuf, &'static str> {
     found.ok_or("runc is not installed in /usr or /usr/local: install it, and restart the node")
 }
 
-/// Becomes runc, or says why not and exits. `arguments` follow the word `container`.
+/// Replaces this process with runc, or reports the failure and exits. `arguments` are those after `container`.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     let reaper = sys::take_handed_on();
     let Err(why) = become_runc(&Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned())));
@@ -126,7 +127,8 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     std::process::exit(CANNOT_START)
 }
 
-/// Renames the variables of a container, so that one such as `LD_PRELOAD` has no effect outside it. The mark stays too.
+/// Adds a prefix to the names of a container's variables, so that a variable such as `LD_PRELOAD` has no effect outside
+/// the container. The mark also stays under its own name.
 pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mark = environment.iter().find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes())).cloned();
     environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
@@ -142,7 +144,7 @@ fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
     let account = Account::look_up(&plan.image.join(CONTENT_FOLDER), &plan.run_as, &settings.user)?;
     let process = config::process(&plan, &settings, &account, words)?;
     if verb == "exec" {
-        // The description holds secrets, so it goes to no disk.
+        // The description of the process contains secrets, so it is written to memory and not to a disk.
         let mut file = File::from(memfd_create("process", MemfdFlags::empty()).map_err(cannot("describe the probe"))?);
         file.write_all(process.to_string().as_bytes()).map_err(cannot("describe the probe"))?;
         let described = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -185,7 +187,7 @@ fn mount_root(folder: &Path, image: &Path) -> io::Result<()> {
         fs::create_dir(name)?;
     }
     fs::set_permissions("changes", fs::Permissions::from_mode(0o755))?;
-    // Relative names need no escaping in the options.
+    // The link gives the image a relative name, which needs no escaping in the mount options.
     symlink(image, "image")?;
     sys::unshare_mounts()?;
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
@@ -206,19 +208,21 @@ impl Runc {
         Ok(Self { program: find_runc()?, mark: std::env::var(MARK_VARIABLE).unwrap_or_default() })
     }
 
-    /// runc acts on variables such as `NOTIFY_SOCKET`, so it gets only the mark by which a sweep finds it.
+    /// A command that runs runc. It gets no variable except the mark by which a sweep finds it, because runc acts on
+    /// variables such as `NOTIFY_SOCKET`.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command.env_clear().env(MARK_VARIABLE, &self.mark).args(["--root", RECORDS]);
         command
     }
 
-    /// Several nodes may share a machine.
+    /// The name of a run's container. It includes the mark, because several nodes may share a machine.
     fn name(&self, run: impl std::fmt::Display) -> String {
         format!("pando-{:x}-{run}", limit_of(self.mark.as_bytes()))
     }
 
-    /// runc cannot delete its record if it is killed. It refuses to delete one of a container that still runs.
+    /// Deletes runc's state for the containers that have ended, which a killed runc leaves behind. This is safe,
+    /// because runc refuses to delete a container that still runs.
     fn forget_ended(&self, plan: &ContainerPlan) {
         for entry in fs::read_dir(RECORDS).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

@@ -31,16 +31,18 @@ const MESSAGES_PER_ROUND: usize = 32;
 const FIRST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000 };
 const LATER_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const SHORT_ROUNDS: u32 = 100;
-/// A high priority keeps a busy machine from delaying a fence. Only a privileged guard gets it.
+/// The guard's nice value. A high priority keeps a busy machine from delaying a fence. Only a privileged guard can set
+/// it.
 const NICENESS: i32 = -10;
-/// A low score makes the kernel kill children before their guard. Only a privileged guard gets it.
+/// The guard's OOM score adjustment. A low score makes the kernel kill children before their guard. Only a privileged
+/// guard can set it.
 const OOM_SCORE: &str = "-900";
 
 /// The rules of the guard, with the processes and descriptors that they control.
 pub struct Driver {
     rules: GuardRules,
     node: Option<OwnedFd>,
-    /// The node's process, for the reapers to watch.
+    /// A pidfd of the node, which the reapers watch.
     node_process: Option<OwnedFd>,
     configuration: Option<Configuration>,
     lock: Option<OwnedFd>,
@@ -50,7 +52,7 @@ pub struct Driver {
     reapers: BTreeMap<RunId, ReaperHandle>,
     /// The run of each reaper that the guard has not waited for yet, by process id.
     unreaped: BTreeMap<i32, RunId>,
-    /// Watches the sockets of all reapers, so that a round costs the same however many there are.
+    /// An epoll instance with the sockets of all reapers, so that the cost of a round does not grow with their number.
     sockets: OwnedFd,
     /// The run of each watched socket, by its descriptor.
     watched: BTreeMap<u64, RunId>,
@@ -73,7 +75,7 @@ struct ReaperHandle {
     pid: Pid,
     /// A pidfd of the main process, once that runs.
     main: Option<OwnedFd>,
-    /// This becomes `None` when the reaper has closed its end.
+    /// The socket to the reaper, or `None` once the reaper has closed its end.
     socket: Option<OwnedFd>,
     reaped: bool,
     cgroup: Option<RunCgroup>,
@@ -81,9 +83,6 @@ struct ReaperHandle {
 
 impl Driver {
     /// Sets up this process as the guard. `node` is the socket to the node.
-    ///
-    /// # Errors
-    /// If the machine has no descriptors left, or `/dev/null` is missing.
     #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
     pub fn new(node: OwnedFd) -> io::Result<Self> {
         let null: OwnedFd = OpenOptions::new().read(true).write(true).open("/dev/null")?.into();
@@ -120,10 +119,8 @@ impl Driver {
         })
     }
 
-    /// Runs until the node has ended and all runs are gone. If the node died, this then sends the obituaries.
-    ///
-    /// # Errors
-    /// The death could not be reported. The text is for the operator.
+    /// Runs until the node has ended and all runs are gone. If the node died, this then sends the obituaries. The error
+    /// tells the operator why they could not be sent.
     pub fn run(mut self, report: &mut SendObituary<'_>) -> Result<(), String> {
         loop {
             let mut changed = self.wait();
@@ -133,7 +130,7 @@ impl Driver {
             self.look_after_orphans();
             self.step(GuardInput::Tick);
             self.send();
-            // A reaper holds the lock of the data folder until it exits, even after its final report.
+            // Wait for all reapers to exit, because each holds the lock of the data folder even after its final report.
             if self.reapers.is_empty()
                 && let Some(over) = self.finished.take()
             {
@@ -199,7 +196,8 @@ impl Driver {
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     Ok(None) | Err(_) => {
-                        // Closing is not enough: a reaper that was just forked may still hold a copy.
+                        // Closing the socket does not remove it from epoll, because a reaper that was just forked may
+                        // still hold a copy.
                         let _ = epoll::delete(&self.sockets, socket);
                         self.watched.remove(&key_of(socket));
                         reaper.socket = None;
@@ -330,7 +328,8 @@ impl Driver {
 
     fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<ReaperHandle> {
         let (ours, theirs) = socket::pair()?;
-        // The lock arrives with the configuration. Without it, no later node process could prove that this run is gone.
+        // The lock arrives with the configuration. If the reaper did not hold it, no later node process could prove
+        // that this run is gone.
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
         epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
@@ -357,7 +356,8 @@ impl Driver {
     fn order(&mut self, run: RunId, order: &ToReaper) {
         let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else { return };
         let sent = Parcel::new(order).map_err(io::Error::other).and_then(|parcel| socket::send(socket, &parcel));
-        // A reaper with a full socket cannot obey, so it is killed. A dead reaper is noticed when its socket closes.
+        // A reaper whose socket is full does not read its orders, so the guard kills it. The guard notices a dead
+        // reaper when its socket closes.
         if sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.kill_reaper(run);
         }

@@ -18,7 +18,7 @@ use super::sys::{self, Strings};
 /// The OOM score adjustment of a child. If memory runs out, the kernel then kills children before the node.
 const OOM_SCORE: &str = "500";
 
-/// A start order that is ready for exec. After the fork, only system calls can still fail.
+/// A start order that is prepared for exec. After the fork, only system calls can still fail.
 #[derive(Debug)]
 pub struct PreparedProgram {
     name: String,
@@ -28,7 +28,7 @@ pub struct PreparedProgram {
     environment: Strings,
     folder: CString,
     make_folder: bool,
-    /// The resource limit by which a sweep finds the process.
+    /// The value of `RLIMIT_LOCKS` by which a sweep finds the process.
     mark: u64,
     confinement: PreparedConfinement,
     is_probe: bool,
@@ -47,9 +47,9 @@ struct Search {
 /// The descriptors and settings with which the new process begins.
 #[derive(Debug)]
 pub struct Surroundings<'a> {
-    /// The reaper. The new process exits if its parent is no longer this one.
+    /// The process id of the reaper. The new process exits if the reaper is no longer its parent.
     pub parent: Pid,
-    /// An empty input.
+    /// `/dev/null`, which serves as an empty input and as a discarded output.
     pub null: &'a OwnedFd,
     /// Standard output. `None` discards it.
     pub stdout: Option<BorrowedFd<'a>>,
@@ -65,7 +65,7 @@ pub struct Surroundings<'a> {
     pub failure: &'a OwnedFd,
 }
 
-/// At which step the start failed.
+/// The step at which a start failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum ExecStep {
@@ -78,10 +78,8 @@ enum ExecStep {
 }
 
 impl PreparedProgram {
-    /// Prepares an order.
-    ///
-    /// # Errors
-    /// The text for people if the command is not valid, or if its user, limits or secrets cannot be prepared.
+    /// Prepares a start order. The error is a message for the user. It says that the command is invalid, or that the
+    /// user, the limits or the secrets cannot be prepared.
     pub fn prepare(order: &StartOrder, output: &[OwnedFd]) -> Result<Self, String> {
         let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
         let mut environment = order.environment.clone();
@@ -130,12 +128,13 @@ impl PreparedProgram {
         if let Err(error) = isolate(surroundings) {
             return (ExecStep::Isolation, error);
         }
-        // On older kernels this needs a free descriptor, which `open_files` may not leave.
+        // This must come before the limits. On older kernels it needs a free descriptor, and the limit `open_files` may
+        // leave none.
         sys::close_descriptors_on_exec();
         if let Err(error) = self.confinement.apply_limits() {
             return (ExecStep::Limits, error);
         }
-        // The kernel forgets the death signal when the user changes.
+        // The kernel clears the parent-death signal when the user changes, so it must be set again.
         if let Err(error) = self.confinement.become_user().and_then(|()| die_with(surroundings.parent)) {
             return (ExecStep::User, error);
         }
@@ -167,8 +166,8 @@ impl PreparedProgram {
         (ExecStep::Exec, worst)
     }
 
-    /// Writes the searched PATH to the child's standard error. The cluster stores that output with the ending, and only
-    /// once for equal endings. In the error message itself, the long PATH would fill every line about the child.
+    /// Writes the searched PATH to the child's standard error. The cluster stores that output with the exit, and only
+    /// once for equal exits. If the error message contained the long PATH, it would fill every line about the child.
     fn leave_evidence(&self) {
         if let Some(Search { path, node }) = &self.search {
             let messages = format!("the PATH of {node}: {path}\n");
@@ -179,8 +178,8 @@ impl PreparedProgram {
     fn enter_folder(&self) -> io::Result<()> {
         let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
         let way = self.confinement.way_to(folder);
-        // On a frozen file system, even the attempt to make an existing folder waits. A health check must not fail for
-        // that.
+        // Check first, because on a frozen file system `mkdir` blocks even if the folder exists. That must not make a
+        // health check fail.
         if self.make_folder && !way.is_dir() {
             std::fs::create_dir_all(&way)?;
         }
@@ -249,7 +248,8 @@ fn shell_hint(name: &str) -> String {
     format!("; no shell is involved: {advice}")
 }
 
-/// Many programs turn relative paths into absolute ones, and their own error would not say why those fail.
+/// Warns if the child's user cannot reach the working folder by its absolute path. Many programs turn relative paths
+/// into absolute ones, and their own error would not say why those fail.
 fn warn_if_unreachable() {
     let Ok(folder) = std::env::current_dir() else { return };
     if let Some(closed) = folder.ancestors().find(|above| above.exists()).filter(|above| *above != folder) {
@@ -275,7 +275,7 @@ fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
     // no terminal. Linux may share the processor equally between sessions, so children with sessions of their own could
     // starve the node.
     rustix::process::setpgid(None, None)?;
-    // Best effort: containers may forbid these.
+    // The next three settings are optional, because containers may forbid them.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     if let Some(niceness) = surroundings.niceness {
         let _ = rustix::process::setpriority_process(None, niceness);
@@ -301,7 +301,7 @@ fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
 }
 
 fn candidates(path: &[u8], name: &str) -> Result<Vec<CString>, String> {
-    // An empty item would mean the working folder, where a child's own files could become programs.
+    // Skip empty entries. They would mean the working folder, so a child's own files could be run as programs.
     let folders = path.split(|byte| *byte == b':').filter(|folder| !folder.is_empty());
     folders.map(|folder| text(Path::new(OsStr::from_bytes(folder)).join(name).as_os_str().as_bytes())).collect()
 }

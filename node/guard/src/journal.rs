@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use tracing::Level;
 
-/// What a line on standard error begins with, so that the journal knows its priority. It is empty for other outputs.
+/// The prefix that tells the journal the priority of a line on standard error. It is empty if standard error is not the
+/// journal.
 pub fn priority(level: Level) -> &'static str {
     static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
         let own = rustix::fs::fstat(rustix::stdio::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));

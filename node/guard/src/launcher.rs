@@ -1,7 +1,7 @@
-//! `pando-node launch -- program args…`: the main process of a service or container, above the node.
+//! `pando-node launch -- program args…` is the main process of a service or container, and the parent of the node.
 //!
-//! The launcher passes signals on and reaps orphans. If the node dies, the launcher waits for the guard. Without it,
-//! systemd or the kernel would kill the guard before its report. The launcher never restarts the node.
+//! The launcher forwards signals and reaps orphans. If the node dies, the launcher waits for the guard. Otherwise
+//! systemd or the kernel would kill the guard before it has sent its obituary. The launcher never restarts the node.
 #![expect(clippy::disallowed_types, reason = "the launcher has no runtime")]
 
 use std::collections::BTreeSet;
@@ -17,20 +17,20 @@ use rustix::process::{Pid, WaitStatus};
 use crate::sys::{self, Fork, Strings};
 use crate::{LONGEST_OBITUARY, PROCESS_NAME, procfs, say, tree};
 
-/// How long the guard may take to clean up after a dead node. No lease depends on it: the reapers kill the children at
-/// once, even if the guard hangs.
+/// How long the guard may take to clean up after a dead node. No lease depends on this limit, because the reapers kill
+/// the children at once even if the guard hangs.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
-/// The exit code where a signal ended the node.
+/// The exit code of the launcher if a signal ended the node.
 const KILLED: u8 = 70;
-/// The exit codes of shells for a program that does not exist, or cannot be run.
+/// The exit codes that shells use for a program that does not exist, or that cannot be run.
 const NOT_FOUND: u8 = 127;
 const CANNOT_RUN: u8 = 126;
 const USAGE: u8 = 2;
 
 const PASSED_ON: [i32; 6] = [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2];
 
-/// Runs a program and ends the process with its exit code, or with 70 where a signal ended it. `arguments` follow the
-/// word `launch`. To be called before any thread, runtime or logger exists.
+/// Runs a program and exits with its exit code, or with 70 if a signal ended it. `arguments` are those after `launch`.
+/// Call this before any thread, runtime or logger exists.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     let mut command: Vec<OsString> = arguments.collect();
     if command.first().is_some_and(|first| first == "--") {
@@ -61,11 +61,11 @@ struct Launcher {
 
 impl Launcher {
     fn start(command: &[OsString]) -> io::Result<Self> {
-        // So that it also works where it is not PID 1.
+        // As a subreaper, the launcher inherits orphans even if it is not PID 1.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let mut awaited = vec![libc::SIGCHLD];
         awaited.extend(PASSED_ON);
-        // Before the fork: a signal that comes at once is passed on too.
+        // Block the signals before the fork, so that an early signal is forwarded too.
         let signals = sys::signal_descriptor(&awaited)?;
         match sys::fork()? {
             Fork::Parent(main) => Ok(Self { signals, main, ended: None }),
@@ -105,13 +105,13 @@ impl Launcher {
         left
     }
 
-    /// Waits for signals and acts on them. Says whether any child is left.
+    /// Waits for signals and handles them. Returns whether any child is left.
     fn wait(&mut self, limit: Option<Duration>) -> bool {
         let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-        // An interruption is a reason to look, like any other.
+        // An interrupted call only causes one more round.
         let _ = poll(&mut [PollFd::new(&self.signals, PollFlags::IN)], limit.as_ref());
         for signal in sys::take_signals(&self.signals) {
-            // Once it was waited for, its number may be another's.
+            // After the node was reaped, another process may have its id.
             if PASSED_ON.contains(&signal) && self.ended.is_none() {
                 let _ = sys::signal_process(self.main, signal);
             }
@@ -129,7 +129,8 @@ impl Launcher {
     }
 }
 
-/// Whether the guard has killed everything and is only trying to report that. This may take several elections.
+/// Whether the guard has killed all children and only has to send its obituary. Sending may take as long as several
+/// elections.
 fn only_the_guard_is_left() -> bool {
     let (Ok(living), children) = (procfs::living(), tree::children().pids) else { return false };
     let is_below =

@@ -16,8 +16,8 @@
 //! | The lease | The guard kills the children of the session, whatever the node does. |
 //!
 //! The guard has one thread, and never blocks on the node or on a disk. `rules` makes its decisions, and `driver`
-//! carries them out. It has no network code: [`main`] gets a function that sends an obituary. It never restarts a
-//! child.
+//! carries them out. The guard has no network code, so the caller of [`main`] supplies a function that sends an
+//! obituary. The guard never restarts a child.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 #![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
@@ -71,8 +71,8 @@ pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 /// Runs `pando-node guard`, which the node starts with a socket as standard input. Call this before any thread, runtime
 /// or logger exists. The process exits with 0, or with 70 if it could not report the death of the node.
 pub fn main(report: &mut SendObituary<'_>) -> ! {
-    // Signals from the node's terminal must not reach the guard or the children. They also get a share of the processor
-    // apart from the node's. This fails only for a guard that was started by hand.
+    // A new session keeps signals from the node's terminal away from the guard and the children. It also gives them a
+    // share of the processor that is separate from the node's. The call fails only if a user started the guard by hand.
     _ = rustix::process::setsid();
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
         format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
@@ -96,16 +96,16 @@ fn take_socket() -> io::Result<std::os::fd::OwnedFd> {
     Ok(socket)
 }
 
-/// Makes sure that the children die with the node, even if the guard is not running at that moment. The kernel
-/// continues a stopped guard when the node dies. The returned descriptor then becomes readable, so the reapers act even
-/// if the guard hangs in another way.
+/// Makes sure that the children die with the node, even if the guard is not running at that moment. The kernel sends
+/// SIGCONT to the guard when the node dies, in case the guard is stopped. The returned pidfd of the node becomes
+/// readable then, so the reapers kill the children even if the guard hangs in another way.
 fn watch_node() -> Option<std::os::fd::OwnedFd> {
     _ = rustix::process::set_parent_process_death_signal(Some(Signal::CONT));
     rustix::process::pidfd_open(rustix::process::getppid()?, PidfdFlags::empty()).ok()
 }
 
 /// Writes to standard error, unless that is a full pipe. A file on a frozen disk still blocks, so call this only after
-/// the killing is done.
+/// the children were killed.
 #[expect(clippy::disallowed_methods, reason = "after the killing, or at the start")]
 pub fn say(text: &str) {
     let mut stderr = io::stderr();

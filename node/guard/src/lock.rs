@@ -17,7 +17,7 @@ pub const LOCK_FILE: &str = "guard.lock";
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// Why the lock of a data folder was not acquired.
+/// The reason why the lock of a data folder was not acquired.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another process holds the lock.
@@ -36,9 +36,9 @@ pub enum LockError {
     /// The file cannot be created or locked.
     #[error("cannot make and lock {}: {}, then start the node again", path.display(), remedy(source))]
     Io {
-        /// The file.
+        /// The path of the lock file.
         path: PathBuf,
-        /// The cause.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -51,9 +51,7 @@ pub struct GuardLock {
 }
 
 impl GuardLock {
-    /// Locks a data folder, and creates it if necessary. Blocks the calling thread for at most `wait`.
-    ///
-    /// # Errors
+    /// Locks a data folder, and creates it if necessary. Blocks the calling thread for at most `wait`, and fails with
     /// [`LockError::Held`] if another process holds the lock for all that time.
     pub fn acquire(data: &Path, wait: Duration) -> Result<Self, LockError> {
         let path = data.join(LOCK_FILE);
@@ -65,9 +63,6 @@ impl GuardLock {
 
     /// Works like [`Self::acquire`], but writes nothing if the lock file exists. It therefore works on a frozen file
     /// system.
-    ///
-    /// # Errors
-    /// As [`Self::acquire`].
     pub fn acquire_existing(data: &Path, wait: Duration) -> Result<Self, LockError> {
         match File::open(data.join(LOCK_FILE)).map(|file| Self::lock(file, data, wait)) {
             // NFS locks only files that are open for writing.
@@ -91,17 +86,11 @@ impl GuardLock {
     }
 
     /// The metadata of the locked file, even if another file has taken its path since.
-    ///
-    /// # Errors
-    /// The file system reports an error.
     pub fn metadata(&self) -> io::Result<fs::Metadata> {
         self.file.metadata()
     }
 
     /// Duplicates the descriptor. The copy holds the lock too.
-    ///
-    /// # Errors
-    /// If the process has no descriptors left.
     pub fn share(&self) -> io::Result<OwnedFd> {
         self.file.as_fd().try_clone_to_owned()
     }
@@ -120,7 +109,7 @@ mod tests {
         let refused = GuardLock::acquire(data.path(), Duration::from_millis(20)).unwrap_err();
         assert!(refused.to_string().contains("is in use"), "{refused}");
         drop(copy);
-        // A process that another test starts holds a copy too, until it runs its program.
+        // If another test forks now, its child holds a copy of the lock until the exec. So this waits.
         GuardLock::acquire(data.path(), Duration::from_secs(20)).unwrap();
     }
 }

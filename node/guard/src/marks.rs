@@ -14,13 +14,10 @@ use rustix::process::{Resource, Rlimit};
 
 /// The variable that carries the mark.
 pub const MARK_VARIABLE: &str = "PANDO_MARK";
-/// The file in the data folder that keeps the mark.
+/// The file in the data folder that stores the mark.
 pub(super) const MARK_FILE: &str = "mark";
 
 /// The mark of a data folder. The first call creates a random one, and stores it in the folder.
-///
-/// # Errors
-/// If the folder cannot be written or read.
 #[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn mark(data: &Path) -> io::Result<String> {
     let path = data.join(MARK_FILE);

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::clock::BootTime;
 use crate::cgroups::RunCgroup;
 
-/// The largest message, in bytes. A command and its environment have at most 64 KiB, and the default buffer of a socket
-/// holds 208 KiB.
+/// The size of the largest message, in bytes. A command and its environment have at most 64 KiB, and the default buffer
+/// of a socket holds 208 KiB.
 pub const MESSAGE_LIMIT: usize = 160 << 10;
 
 /// One process tree under a reaper: a run of a child, or one of its probes.
@@ -39,20 +39,21 @@ impl fmt::Display for RunId {
     }
 }
 
-/// From the node to its guard.
+/// A message from the node to its guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToGuard {
-    /// Says where to send obituaries. This is the first message, and that first one carries the descriptor of the lock.
+    /// Tells the guard where to send obituaries. The node sends this as its first message, together with the descriptor
+    /// of the lock, and again if the voters change.
     Configure(Configuration),
     /// Lets the session run until `kill_at`. This has no effect on a session that is over.
     Renew {
         /// The session.
         session: SessionId,
-        /// The time at which the guard kills the runs of the session, except for the kept ones.
+        /// The time at which the guard kills the runs of the session, except for those that survive a disconnect.
         kill_at: BootTime,
     },
-    /// Starts a run. Carries the write ends of standard output and standard error, or no descriptor for a silent run.
-    /// A third descriptor is its standard input.
+    /// Starts a run. The message carries the write ends of standard output and standard error, or no descriptor if the
+    /// output is discarded. An optional third descriptor is the standard input.
     Start(StartOrder),
     /// Sends the signal to the run's process group, and SIGKILL to its tree after the grace period.
     Stop {
@@ -75,8 +76,8 @@ pub enum ToGuard {
         /// The signal.
         signal: Signal,
     },
-    /// Ends a session before its kill time. The guard kills its runs except for the kept ones, and starts no new ones.
-    /// An obituary names the session afterwards only if kept runs existed.
+    /// Ends a session before its kill time. The guard kills the session's runs, except for those that survive a
+    /// disconnect, and starts no new ones. A later obituary names the session only if surviving runs existed.
     EndSession {
         /// The session.
         session: SessionId,
@@ -85,7 +86,7 @@ pub enum ToGuard {
     Leave,
     /// A ping. The guard answers at once, after it has handled all earlier messages.
     Call {
-        /// The number of this call.
+        /// The number of this ping.
         number: u64,
     },
     /// Postpones the SIGKILL of a stop.
@@ -95,46 +96,49 @@ pub enum ToGuard {
         /// The time from now until SIGKILL.
         time: Duration,
     },
-    /// The times of the node's leases. No run with a [`StopLimit`] starts before this.
+    /// Sets the lease length and the beat interval of the node. The guard refuses runs with a [`StopLimit`] until it
+    /// has received this message.
     Pace {
         /// The length of a lease.
         lease: Duration,
         /// The time between two renewals.
         beat: Duration,
     },
-    /// Replaces the limit of a run, and counts it from the renewals of this session. The log must hold the run under
-    /// that session. This has no effect if the session is over, or if the guard is already stopping the run.
+    /// Replaces the [`StopLimit`] of a run, and counts it from the last renewal of this session. The log must already
+    /// assign the run to that session. This has no effect if the session is over, or if the run has reached its old
+    /// limit.
     Limit {
         /// The run.
         run: RunId,
         /// The session.
         session: SessionId,
-        /// The limit.
+        /// The new limit.
         limit: StopLimit,
     },
 }
 
-/// What happens to a run when its session is over. Only [`Self::Never`] is killed then.
+/// Whether a run survives the end of its session. Only a run with [`Self::Never`] is killed then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outlives {
-    /// It is killed.
+    /// The run is killed when its session is over.
     Never,
-    /// It runs until it is stopped, or until the node ends.
+    /// The run continues until it is stopped, or until the node ends.
     Always,
-    /// It runs like [`Self::Always`]. It may also start without a session, because the child may run twice.
+    /// The run continues as with [`Self::Always`]. It may also start without a session, because its spec allows two
+    /// copies of the child.
     AndRestarts,
-    /// It runs until this limit.
+    /// The run continues until it reaches this limit.
     Until(StopLimit),
 }
 
 /// How the guard ends a run whose lease is not renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopLimit {
-    /// The time from the last renewal to the signal.
+    /// The time from the last renewal to the stop signal.
     pub after: Duration,
-    /// The signal.
+    /// The stop signal.
     pub signal: Signal,
-    /// The time from the signal to SIGKILL. If it is zero, no other signal is sent.
+    /// The time from the stop signal to SIGKILL. If it is zero, the guard sends only SIGKILL.
     pub grace: Duration,
 }
 
@@ -154,69 +158,69 @@ impl Outlives {
     }
 }
 
-/// Where the guard sends obituaries.
+/// The settings that the guard needs to send obituaries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The node.
+    /// The name of the node.
     pub node: NodeName,
     /// The folder with the node's certificate and key, as bytes of a path.
     pub identity: Vec<u8>,
     /// The voters, which the guard tries in this order, round after round.
     pub voters: Vec<VoterAddress>,
-    /// How long the guard tries. The default is [`super::OBITUARY_LIMIT`].
+    /// How long the guard tries to send an obituary. The default is [`super::OBITUARY_LIMIT`].
     pub obituary_limit: Duration,
 }
 
-/// Where a voter answers.
+/// The name and address of a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoterAddress {
-    /// Its name, as in its certificate.
+    /// The voter's name, as in its certificate.
     pub name: NodeName,
     /// `host:port`.
     pub address: String,
-    /// The id that its cluster must have.
+    /// The cluster id that the voter must have.
     pub cluster: Option<pando_protocol::ids::ClusterId>,
 }
 
 /// The order to start a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartOrder {
-    /// The run. It starts a second time only with [`Outlives::AndRestarts`], and after its end.
+    /// The run. The same run may start again only with [`Outlives::AndRestarts`], and only after it has ended.
     pub run: RunId,
-    /// The session it belongs to.
+    /// The session that the run belongs to.
     pub session: SessionId,
-    /// The program and its arguments, the program first. A program without `/` is looked up in the PATH of
-    /// `environment`.
+    /// The program, followed by its arguments. A program without `/` is looked up in the PATH of `environment`.
     pub command: Vec<String>,
-    /// `KEY=VALUE`, the whole environment.
+    /// The whole environment, as `KEY=VALUE` entries.
     pub environment: Vec<Vec<u8>>,
     /// The working folder, as bytes of a path.
     pub folder: Vec<u8>,
-    /// Whether to create the folder if it is missing, which is true for the child's own folder. The new process creates
-    /// it, so a disk that hangs delays only this run.
+    /// Whether to create the working folder if it is missing. This is true for folders inside the child's own folder.
+    /// The new process creates it, so a disk that hangs delays only this run.
     pub make_folder: bool,
-    /// Whether it outlives its session.
+    /// Whether the run survives the end of its session.
     pub outlives: Outlives,
-    /// Its user, limits and secrets.
+    /// The user, the limits and the secrets of the run.
     pub confinement: Box<Confinement>,
 }
 
-/// The parts of a start for which the reaper has to read or create something. Paths are bytes.
+/// The settings of a start for which the reaper has to read or create something. Paths are stored as bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confinement {
     /// The user and the group.
     pub run_as: Option<RunAs>,
     /// The umask.
     pub umask: Option<u16>,
-    /// Variables, each with the file that holds its value.
+    /// The names of variables, each with the file that holds its value.
     pub env_files: BTreeMap<String, String>,
-    /// Files with many variables. A relative path begins in the child's own folder.
+    /// The files of the spec key `env_file`, each with many variables. A relative path begins in the child's own
+    /// folder.
     pub variable_files: Vec<String>,
-    /// The variables that only come from the node's own environment, so that such a file may replace them.
+    /// The variables that come only from the node's own environment. The `variable_files` may override them.
     pub inherited: Vec<String>,
     /// Whether the command is `pando-node container`.
     pub is_container: bool,
-    /// The limits. A probe has none.
+    /// The resource limits. A probe has none.
     pub limits: ResourceLimits,
     /// The cgroup to create. A probe has none.
     pub cgroup: Option<RunCgroup>,
@@ -228,12 +232,12 @@ pub struct Confinement {
     pub worker_socket: Option<Vec<u8>>,
 }
 
-/// From the guard to its node.
+/// A message from the guard to its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromGuard {
     /// The guard is up and has its configuration.
     Configured,
-    /// The guard has taken a renewal, and now uses this kill time.
+    /// The guard has accepted a renewal, and now uses this kill time.
     Renewed {
         /// The session.
         session: SessionId,
@@ -244,9 +248,9 @@ pub enum FromGuard {
     Started {
         /// The run.
         run: RunId,
-        /// Its main process.
+        /// The id of the main process.
         pid: u32,
-        /// The reaper above it.
+        /// The process id of the run's reaper.
         reaper: u32,
     },
     /// The run did not start and never will, because its session is over, unknown or not the newest.
@@ -263,26 +267,26 @@ pub enum FromGuard {
     Ended {
         /// The run.
         run: RunId,
-        /// How it ended.
+        /// How the run ended.
         ending: RunEnding,
     },
-    /// The kill time of the session has come. The guard kills its runs except for the kept ones, and starts no new
-    /// ones.
+    /// The kill time of the session has come. The guard kills the session's runs, except for those that survive a
+    /// disconnect, and starts no new ones.
     Fenced {
         /// The session.
         session: SessionId,
     },
-    /// The session is over, and its runs are gone except for the kept ones.
+    /// The session is over, and its runs are gone, except for those that survive a disconnect.
     Gone {
         /// The session.
         session: SessionId,
     },
-    /// The answer to [`ToGuard::Call`]. The guard has handled all messages before that call.
+    /// The answer to the ping [`ToGuard::Call`]. The guard has handled all messages that came before that ping.
     Here {
-        /// The number of the call.
+        /// The number of the ping.
         number: u64,
     },
-    /// The run has reached its [`StopLimit`], and the guard stops it. No renewal takes that back.
+    /// The run has reached its [`StopLimit`], and the guard stops it. A later renewal does not cancel the stop.
     Overdue {
         /// The run.
         run: RunId,
@@ -294,17 +298,17 @@ pub enum FromGuard {
 pub struct RunEnding {
     /// How the main process ended.
     pub how: EndedHow,
-    /// From the start of the main process to its end.
+    /// The time from the start of the main process to its end.
     pub ran: Duration,
-    /// Whether Pando sent SIGKILL to it.
+    /// Whether Pando sent SIGKILL to the main process.
     pub killed: bool,
-    /// How many other processes were killed after the main process had ended by itself.
+    /// The number of other processes that were killed after the main process had ended by itself.
     pub left_behind: u32,
     /// Whether the reaper received SIGTERM. That happens if a service manager signals all processes of the node.
     pub service_stops: bool,
-    /// Whether its cgroup says that the kernel killed it for lack of memory.
+    /// Whether the run's cgroup shows that the kernel killed the run for lack of memory.
     pub out_of_memory: bool,
-    /// The limit that it ran into.
+    /// The resource limit that the run reached, if any.
     pub limit: Option<ReachedLimit>,
 }
 
@@ -331,9 +335,9 @@ impl RunEnding {
 /// How the main process ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndedHow {
-    /// With this exit code.
+    /// The process exited with this code.
     Code(u8),
-    /// By this signal.
+    /// This signal ended the process.
     Signal(Signal),
     /// The program never ran, for this reason.
     StartFailed(String),
@@ -341,7 +345,7 @@ pub enum EndedHow {
     ReaperLost,
 }
 
-/// From the guard to a reaper.
+/// A message from the guard to a reaper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToReaper {
     /// Sends the signal to the process group, and SIGKILL to the tree after the grace period.
@@ -359,13 +363,13 @@ pub enum ToReaper {
     Extend(Duration),
 }
 
-/// From a reaper to the guard.
+/// A message from a reaper to the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromReaper {
     /// The program runs. The message carries a pidfd of the main process, so that the guard can kill it without waiting
     /// for the reaper to be scheduled.
     Started {
-        /// Its main process.
+        /// The id of the main process.
         pid: u32,
     },
     /// See [`FromGuard::MainEnded`].

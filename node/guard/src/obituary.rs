@@ -12,14 +12,15 @@ use pando_protocol::session::{Obituary, ObituaryReply};
 
 use super::messages::{Configuration, VoterAddress};
 
-/// The guard tries at least this long to report the death of its node, and longer if elections may take longer. If it
-/// fails, the cluster waits for the lease, as it does for a lost machine.
+/// The guard tries at least this long to report the death of its node, and longer if elections may take longer. If the
+/// report fails, the cluster waits for the lease to end, as it does for a lost machine.
 pub const OBITUARY_LIMIT: Duration = Duration::from_secs(2);
-/// A guard never tries for longer than this, however long elections take. The launcher relies on that.
+/// The longest time for which a guard tries to send an obituary, however long elections take. The launcher relies on
+/// this limit.
 pub const LONGEST_OBITUARY: Duration = Duration::from_secs(30);
 /// The time limit for one voter, so that a silent voter leaves time for the others.
 const VOTER_LIMIT: Duration = Duration::from_millis(500);
-/// The pause after a round in which no voter took the report. An election may be under way.
+/// The pause after a round in which no voter accepted the obituary. An election may be in progress.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// One attempt to send an obituary.
@@ -27,9 +28,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct ObituaryContext<'a> {
     /// The folder with the node's certificate and key.
     pub identity: &'a Path,
-    /// The receiver.
+    /// The voter that receives the obituary.
     pub voter: &'a VoterAddress,
-    /// The report.
+    /// The obituary to send.
     pub obituary: &'a Obituary,
     /// How long this attempt may take.
     pub limit: Duration,
@@ -40,10 +41,8 @@ pub struct ObituaryContext<'a> {
 pub type SendObituary<'a> = dyn FnMut(&ObituaryContext<'_>) -> io::Result<ObituaryReply> + 'a;
 
 /// Reports that all runs of `session` are gone, with `how` as the reason. It tries the voters in turn until one records
-/// or refuses the obituary, and returns that answer.
-///
-/// # Errors
-/// No voter did so within the configured limit. The text describes the last failure.
+/// or refuses the obituary, and returns that answer. If no voter does so within the configured limit, the error
+/// describes the last failure.
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
 pub fn deliver(
     configuration: &Configuration,

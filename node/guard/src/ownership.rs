@@ -1,6 +1,6 @@
-//! Gives the folder of a child to the child's user, and keeps the rest of the data folder from that user.
+//! Makes a child's user the owner of the child's folder, and hides the rest of the data folder from that user.
 //!
-//! This runs as root in folders that the user may change at any time, so it never follows a link there.
+//! This code runs as root in folders that the user may change at any time, so it never follows a link there.
 #![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::fs::{self, File, Permissions};
@@ -13,9 +13,9 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, chownat, fchmod, fchown, 
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
-/// Creates and opens the folder `own` below `work`. Everybody may pass through the folders on the way.
+/// Creates and opens the folder `own` below `work`. All users get the permission to traverse the folders above it.
 ///
-/// It writes nothing if the folder is in order, so that health checks also work on a frozen file system.
+/// This writes nothing if the folders are already set up, so that health checks also work on a frozen file system.
 pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
     if !work.is_dir() {
         fs::create_dir_all(work)?;
@@ -35,11 +35,12 @@ pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
     Ok(folder)
 }
 
-/// Closes the specs, messages, files and logs in a data folder to other users. Earlier releases left them open.
+/// Denies other users access to the specs, messages, files and logs in a data folder. Earlier releases left them
+/// readable.
 pub fn hide_private_data(data: &Path) -> io::Result<()> {
     let closed = closed_bits(fs::metadata(data)?.mode());
-    // The first line of output would create this folder with the usual mode. A full disk must not keep the node from
-    // starting.
+    // Create the folder for logs now, because the first line of output would create it with the default mode. Errors
+    // are ignored, because a full disk must not keep the node from starting.
     _ = fs::create_dir(data.join("logs"));
     for path in ["log", "snapshot", "files", "logs"].map(|name| data.join(name)) {
         match fs::metadata(&path).map(|found| found.mode()) {
@@ -47,7 +48,8 @@ pub fn hide_private_data(data: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    // Children may run as other users, or change to them. These must still pass, but they need not list the folders.
+    // Children may run as other users, or switch to them. Those users must be able to traverse `work`, but need not
+    // list it.
     let work = data.join("work");
     _ = fs::create_dir(&work);
     match fs::metadata(&work).map(|found| found.mode()) {
@@ -58,18 +60,20 @@ pub fn hide_private_data(data: &Path) -> io::Result<()> {
     }
 }
 
-/// The permissions to take away in a data folder with this mode. If its administrator has let only the group read it,
-/// for example for the logs, the group keeps its rights. The usual mode 755 shows no such choice.
+/// The permission bits to remove from the files in a data folder with this mode. If the administrator has made the
+/// folder readable for the group but not for others, for example for the logs, the group keeps its access. The default
+/// mode 755 does not count as such a choice.
 fn closed_bits(mode: u32) -> u32 {
     if mode & 0o044 == 0o040 { 0o007 } else { 0o077 }
 }
 
-/// Closes everything beside `work` to other users, and then lets them pass through the data folder.
+/// Denies other users access to all entries of the data folder except `work`, and then lets them traverse the data
+/// folder.
 pub fn hide_all_but(work: &Path) -> io::Result<()> {
     let Some(data) = work.parent() else { return Ok(()) };
     let mode = fs::metadata(data)?.mode();
     let closed = closed_bits(mode);
-    // The first line of output would create this folder with the usual mode.
+    // Create the folder for logs now, because the first line of output would create it with the default mode.
     fs::create_dir_all(data.join("logs"))?;
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
@@ -87,7 +91,8 @@ pub fn hide_all_but(work: &Path) -> io::Result<()> {
     fs::set_permissions(data, Permissions::from_mode(mode | PASSAGE))
 }
 
-/// Changes the owner of a folder and its content. Only the new owner may enter it, unless it was the owner before.
+/// Changes the owner of a folder and of its content. If the folder had another owner, only the new owner may enter it
+/// afterwards.
 pub fn give(folder: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
     if fstat(folder)?.st_uid != uid.as_raw() {
         fchmod(folder, Mode::RWXU)?;
@@ -110,7 +115,7 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
             };
         let found = fstat(&pinned)?;
         let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        // A mounted folder, or a file with a second name, may belong to somebody else.
+        // Skip mount points and files with several hard links, because they may belong to another user.
         let is_shared = if is_folder { found.st_dev != device } else { found.st_nlink != 1 };
         if is_shared {
             continue;
@@ -126,7 +131,8 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
 }
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// The permission to pass through a folder without listing it.
+/// The permission bits that let other users traverse a folder without listing it.
 const PASSAGE: u32 = 0o011;
-/// Deeper files keep their owner. Each level takes descriptors and stack.
+/// The depth down to which owners are changed. Each level takes descriptors and stack, so deeper files keep their
+/// owner.
 const MAX_DEPTH: u32 = 64;

@@ -1,4 +1,4 @@
-//! Reads what `/proc` says about processes.
+//! Reads information about processes from `/proc`.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs;
@@ -6,22 +6,22 @@ use std::io;
 
 use rustix::process::Pid;
 
-/// What `/proc/PID/stat` says about a process.
+/// The fields of `/proc/PID/stat` that Pando uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stat {
-    /// The process.
+    /// The process id.
     pub pid: Pid,
-    /// Its short name.
+    /// The short name of the process.
     pub name: String,
-    /// Its parent. `None` for the first process of a PID namespace.
+    /// The id of the parent, or `None` for the first process of a PID namespace.
     pub parent: Option<Pid>,
-    /// When it started, in clock ticks since boot. Together with the pid, this identifies a process.
+    /// The start time, in clock ticks since boot. Together with the pid, it identifies a process.
     pub started: u64,
-    /// Whether all its threads have ended.
+    /// Whether all threads of the process have ended.
     pub is_dead: bool,
-    /// Clock ticks of CPU time, including those of the children that it has waited for.
+    /// The CPU time in clock ticks, including that of the children that the process has waited for.
     pub cpu_ticks: u64,
-    /// Its resident memory, in pages.
+    /// The resident memory, in pages.
     pub pages: u64,
 }
 

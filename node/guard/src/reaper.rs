@@ -1,4 +1,5 @@
-//! The process above one run: forked by the guard, subreaper of the whole tree, gone when the tree is gone.
+//! The reaper is the parent process of one run. The guard forks it, it is the subreaper of the run's whole process
+//! tree, and it exits when that tree is gone.
 //!
 //! ```text
 //!   guard ══ socket ══ reaper ── main process ─┬─ helper
@@ -6,12 +7,11 @@
 //! ```
 //!
 //! The reaper keeps the timer of a stop, so SIGKILL follows even if node and guard hang. If the socket closes, the
-//! guard is dead, and the reaper kills the tree. It does the same if the node dies, because the guard may hang.
-//! The reaper is suspended until its program runs. The guard kills it
-//! if that takes too long.
+//! guard is dead, and the reaper kills the tree. The reaper does the same if the node dies, because the guard may hang.
+//! The reaper is suspended until the exec of the program, so the guard keeps the timer of a stop until then.
 //!
-//! If the main process exits or crashes, the reaper kills the other processes at once. If somebody asked the main
-//! process to end, the others get the grace period too, because the main process may be just a shell around them.
+//! If the main process exits or crashes, the reaper kills the other processes at once. If the main process was asked to
+//! stop, the others get the grace period too, because the main process may be just a shell that started them.
 
 use std::collections::HashSet;
 use std::io;
@@ -32,20 +32,21 @@ use crate::cgroups::RunCgroup;
 
 /// The buffer for one order. Orders have only a few bytes.
 const ORDER_BUFFER: usize = 256;
-/// How often the reaper looks for new orphans during a grace period. The kernel does not announce them.
+/// How often the reaper checks for new orphans during a grace period. The kernel does not announce them.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The time that an infinite grace period gives to processes that outlive the main process.
+/// The time that processes get after the main process has ended, if the grace period is infinite.
 const LONGEST_AFTER_MAIN: Duration = Duration::from_secs(30);
 /// How long the other processes of an attached task may outlive its main process. One of them, such as `tee`, may still
 /// hold output that a client waits for.
 const LAST_OUTPUT: Duration = Duration::from_secs(5);
-/// For how long a SIGTERM to the reaper counts as a sign that the service stops. A node stops within this time.
+/// For how long a SIGTERM to the reaper counts as a sign that the service manager is stopping the node. A node stops
+/// within this time.
 const SERVICE_STOP: Duration = Duration::from_secs(45);
 
-/// What the guard gives a reaper.
+/// The order and the descriptors that the guard gives to a reaper.
 #[derive(Debug)]
 pub struct ReaperSetup<'a> {
-    /// What to run.
+    /// The order for the run.
     pub order: &'a StartOrder,
     /// The reaper's end of its socket.
     pub socket: &'a OwnedFd,
@@ -55,7 +56,7 @@ pub struct ReaperSetup<'a> {
     pub node: Option<&'a OwnedFd>,
     /// `/dev/null`.
     pub null: &'a OwnedFd,
-    /// Standard output, standard error and perhaps standard input; none for a silent run.
+    /// Standard output, standard error and an optional standard input. The slice is empty if the output is discarded.
     pub output: &'a [OwnedFd],
     /// The limit of open files for the program.
     pub open_files: Option<Rlimit>,
@@ -76,9 +77,11 @@ fn reap(assignment: &ReaperSetup<'_>) {
     let mut keep = vec![assignment.socket, assignment.lock, assignment.null];
     keep.extend(assignment.output.iter().chain(assignment.node));
     sys::close_descriptors_except(&keep);
-    // The reaper must not keep the node's outputs open. Their readers must see the end when the node is gone.
+    // The reaper must not keep the node's standard error open, because its reader must see end-of-file when the node is
+    // gone.
     let _ = rustix::stdio::dup2_stderr(assignment.null);
-    // This is the sentinel's pipe, which must close with the guard even if this process hangs on a disk.
+    // Standard output is the sentinel's pipe. That pipe must close when the guard dies, even if this process hangs on a
+    // disk.
     let _ = rustix::stdio::dup2_stdout(assignment.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
     let Confinement { cgroup, limits, .. } = assignment.order.confinement.as_ref();
@@ -114,7 +117,7 @@ struct Reaper<'a> {
     start_failed: Option<String>,
     /// The stop signal, once a stop was ordered.
     stop_signal: Option<Signal>,
-    /// The process groups that have received it.
+    /// The process groups that have received the stop signal.
     stopped_groups: HashSet<Pid>,
     /// The last signal that an operator sent to the main process.
     operator_signal: Option<Signal>,
@@ -122,7 +125,7 @@ struct Reaper<'a> {
     terminated_at: Option<Instant>,
     kill_at: Option<Instant>,
     killed: bool,
-    /// Whether a client is attached to its streams. Only such a run gets a standard input.
+    /// Whether a client is attached to the run's streams. Only such a run gets a standard input.
     is_attached: bool,
 }
 
@@ -180,7 +183,7 @@ impl<'a> Reaper<'a> {
         }
         let (main_ended, killed) = (self.status.is_some(), self.killed);
         if any_left && !killed && self.begin_grace() {
-            // A background job of a shell ignores SIGINT and SIGQUIT. It must not hold up a stop for ever.
+            // A background job of a shell ignores SIGINT and SIGQUIT. It must not delay a stop forever.
             if self.stop_signal.is_some() {
                 self.kill_at.get_or_insert(Instant::now() + LONGEST_AFTER_MAIN);
             }
@@ -201,7 +204,7 @@ impl<'a> Reaper<'a> {
         if let Some(why) = self.start_failed {
             return never_ran(why);
         }
-        // The status is missing only if the kernel never said how the main process ended.
+        // The status is missing only if the kernel never reported how the main process ended.
         let (how, ran) =
             self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
         RunEnding { ran, left_behind, service_stops: self.service_stops(), ..RunEnding::without_details(how, killed) }
@@ -219,14 +222,16 @@ impl<'a> Reaper<'a> {
         any_left
     }
 
-    /// Decides whether the processes that outlive the main process get time to stop, and asks the node how much.
+    /// Returns whether the processes that outlive the main process get a grace period. If no stop was ordered yet, it
+    /// notifies the node, which then orders one.
     fn begin_grace(&self) -> bool {
         if self.stop_signal.is_some() {
             return true;
         }
         let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
         match self.operator_signal.filter(died_of) {
-            // A shell dies of a signal that was meant for its program. For SIGTERM, the stop signal follows anyway.
+            // The main process may be a shell that died of a signal meant for its program, so forward the signal.
+            // SIGTERM is not forwarded, because the stop signal follows anyway.
             Some(signal) if signal != Signal::TERM => self.send_signal(signal),
             _ if died_of(&Signal::TERM) || self.service_stops() => {}
             _ => return false,
@@ -333,7 +338,7 @@ impl<'a> Reaper<'a> {
         for group in self.groups() {
             if self.stopped_groups.insert(group) {
                 let _ = sys::signal_group(group, i32::from(signal.0));
-                // A suspended process could not act on the signal.
+                // A suspended process must continue before it can act on the stop signal.
                 let _ = sys::signal_group(group, libc::SIGCONT);
             }
         }
@@ -361,7 +366,8 @@ fn never_ran(why: String) -> RunEnding {
     RunEnding::without_details(EndedHow::StartFailed(why), false)
 }
 
-/// The few small messages of a reaper always fit into its socket. If the guard is gone, nobody needs them.
+/// Sends a message to the guard, and ignores errors. The few small messages of a reaper always fit into its socket, so
+/// a send fails only if the guard is gone.
 fn tell(socket: &OwnedFd, message: &FromReaper, descriptors: Vec<OwnedFd>) {
     if let Ok(parcel) = Parcel::with(message, descriptors) {
         let _ = socket::send(socket, &parcel);

@@ -1,9 +1,10 @@
-//! The advice for a file operation that the system refused.
+//! Advice for the operator about a file operation that has failed.
 
 use std::io;
 
-/// What to do about what the operating system said of a file or folder that was named before: why, then what. Begins in
-/// lower case and ends without a stop; "then start the node again" follows where the node ended by it.
+/// Explains why a file operation failed, and what to do about it. The caller's message must name the file or folder
+/// first. The text begins in lower case and has no full stop, so that the caller can append "then start the node
+/// again".
 pub fn remedy(refused: &io::Error) -> &'static str {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match refused.kind() {

@@ -5,9 +5,9 @@
 //! session may start runs, and only before its kill time. A session that is over never becomes valid again. A run has
 //! ended when all processes of its tree are gone.
 //!
-//! A *kept* run has an `on_disconnect` other than `"stop"`, and survives the fence. It ends by itself, by an order for
-//! that run, or with the node, and its probes may still start. With `stop_after` it also has a *limit*: the guard stops
-//! it that long after the last renewal of the session to which the log assigns it.
+//! A *surviving* run has an `on_disconnect` other than `"stop"`, so the fence does not kill it. It ends by itself, by
+//! an order for that run, or with the node, and its probes may still start. With `stop_after` it also has a *limit*.
+//! The guard then stops the run that long after the last renewal of the session to which the log assigns it.
 //!
 //! A step visits only the runs that it changes.
 
@@ -28,12 +28,12 @@ use super::messages::{
 /// and the guard inherits and kills the other processes. A stopped or starved reaper therefore cannot delay a fence.
 pub const REAPER_PATIENCE: Duration = Duration::from_millis(40);
 
-/// An obituary names at most this many of the sessions that ended while kept runs existed, newest first. Each new
+/// An obituary names at most this many of the sessions that ended while surviving runs existed, newest first. Each new
 /// session tells the cluster which runs it adopts, so an older session matters only if all those reports were lost. In
 /// that case the next node process proves that the session is over.
 const SESSIONS_NAMED: usize = 16;
 
-/// The shortest limit, in beats. A shorter limit would stop a run between two regular renewals.
+/// The shortest [`StopLimit`], in beats. A shorter limit would stop a run between two regular renewals.
 const SHORTEST_LIMIT: u32 = 2;
 
 /// An event that the guard reacts to.
@@ -86,12 +86,12 @@ pub struct GuardRules {
     deadlines: BTreeSet<(BootTime, RunId)>,
     /// The runs whose reaper died without reporting how they ended.
     lost: BTreeSet<RunId>,
-    /// The number of kept runs.
+    /// The number of runs that survive a disconnect.
     kept_runs: usize,
-    /// The sessions that ended while kept runs existed. The cluster may still count a kept run under any of them, so an
-    /// obituary names them too.
+    /// The sessions that ended while surviving runs existed. The cluster may still assign a surviving run to any of
+    /// them, so an obituary names them too.
     kept: BTreeSet<SessionId>,
-    /// The length of a lease, and the shortest limit.
+    /// The length of a lease, and the shortest allowed [`StopLimit`].
     pace: Option<(Duration, Duration)>,
     end: Option<GuardEnd>,
     actions: Vec<GuardAction>,
@@ -101,7 +101,8 @@ pub struct GuardRules {
 struct GuardedSession {
     kill_at: BootTime,
     over: bool,
-    /// Whether the node has been sent [`FromGuard::Gone`]. The session stays in the map while limits count from it.
+    /// Whether the node has been sent [`FromGuard::Gone`]. The session stays in the map while the limit of any run
+    /// counts from its last renewal.
     is_gone: bool,
     /// The runs that are killed when the session is over.
     runs: BTreeSet<RunId>,
@@ -114,7 +115,7 @@ struct GuardedRun {
     /// The session under which the run started. For a run with a limit, it is the session from which the limit counts.
     session: SessionId,
     keep: bool,
-    /// The limit of the run. It becomes `None` when it is reached.
+    /// The `stop_after` limit of the run. It becomes `None` when the run reaches it.
     limit: Option<StopLimit>,
     reaper: ReaperState,
     /// Whether the program has been executed.
@@ -124,7 +125,8 @@ struct GuardedRun {
     /// The end of the grace period of a stop that arrived before the program was executed. The guard keeps this timer,
     /// because the reaper reads no orders until the exec, and the exec may hang.
     kill_at: Option<BootTime>,
-    /// The end of the grace period that follows the limit. Nothing postpones it, because the cluster relies on it.
+    /// The end of the grace period that follows the `stop_after` limit. No order postpones it, because the cluster
+    /// relies on it.
     last_moment: Option<BootTime>,
 }
 
@@ -158,7 +160,7 @@ enum ReaperState {
     Lost(bool),
 }
 
-/// Why the guard ends.
+/// The reason why the guard ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GuardEnd {
     NodeDied,
@@ -377,9 +379,9 @@ impl GuardRules {
         }
     }
 
-    /// Kills the runs of a session that is over, except for the kept ones.
+    /// Kills the runs of a session that is over, except for those that survive a disconnect.
     fn kill_unkept(&mut self, now: BootTime, session: SessionId) {
-        // A kept run of any earlier session counts here, because this session may have adopted it.
+        // A surviving run of any earlier session counts here, because this session may have adopted it.
         if self.kept_runs > 0 {
             self.kept.insert(session);
             if self.kept.len() > SESSIONS_NAMED {
@@ -411,7 +413,8 @@ impl GuardRules {
     }
 
     fn end_all(&mut self, now: BootTime, end: GuardEnd) {
-        // The first reason counts. A node that has shut down in order is not reported dead when its socket closes.
+        // Only the first reason counts. So a node that has shut down cleanly is not reported dead when its socket
+        // closes.
         self.end.get_or_insert(end);
         for session in self.sessions.values_mut() {
             session.over = true;
@@ -489,7 +492,7 @@ impl GuardRules {
         let named = self.kept.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
         self.end = Some(GuardEnd::Done);
-        // The newest session comes first, because the cluster most likely counts the runs under it.
+        // The newest session comes first, because the cluster most likely assigns the runs to it.
         self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
     }
 

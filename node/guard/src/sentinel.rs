@@ -1,8 +1,8 @@
 //! The sentinel kills the remaining processes of all children if the guard is killed together with node and reapers.
 //!
-//! It is a shell, so a command that kills all Pando processes by name or by program file does not hit it. It reads
-//! from a pipe that the guard keeps open. A line means that nothing is left, and the sentinel exits. If the pipe closes
-//! without a line, the sentinel runs `pando-node sweep`.
+//! The sentinel is a shell, so a command that kills all Pando processes by name or by program file does not hit it. It
+//! reads from a pipe that the guard keeps open. If it reads a line, no process is left, and it exits. If the pipe
+//! closes without a line, the sentinel runs `pando-node sweep`.
 //!
 //! A killed process keeps its descriptors for as long as one of its threads hangs on a disk. So only the guard, which
 //! uses no disk, holds the pipe. For the same reason the sentinel does not wait for the lock of the data folder. It
@@ -22,9 +22,11 @@ use tokio_util::sync::CancellationToken;
 use super::marks::MARK_FILE;
 use super::{GuardLock, LockError, mark, say, sweep};
 
-/// The paths come from the environment, so that a search for Pando's name in command lines does not find the shell.
+/// The shell script of the sentinel. The paths come from the environment, so that a search for Pando's name in command
+/// lines does not find the shell.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM; read -r line || exec "$PROGRAM" sweep "$DATA""#;
-/// The variable in which the sentinel has the mark. It also tells the sweep that its standard output is the held lock.
+/// The variable that passes the mark to the sentinel. If it is set, the sweep also knows that it already holds the
+/// lock, as its standard output.
 const SENTINEL_MARK: &str = "SENTINEL_MARK";
 /// How long a sweep that was started by hand waits for the lock. A dying process may hold it for a moment.
 const LOCK_LIMIT: Duration = Duration::from_secs(1);
@@ -33,7 +35,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// How long the node waits for a dismissed sentinel to exit.
 const EXIT_LIMIT: Duration = Duration::from_secs(1);
 
-/// The node's handle to its sentinel. The sentinel stays if the handle is dropped.
+/// The node's handle to its sentinel. The sentinel keeps running if the handle is dropped.
 #[derive(Debug)]
 pub struct Sentinel {
     task: JoinHandle<()>,
@@ -60,14 +62,14 @@ impl Sentinel {
         Self { task, kill }
     }
 
-    /// Waits for the sentinel to exit after the end of the guard, and kills it if that takes long.
+    /// Waits for the sentinel to exit after the guard has ended, and kills it if that takes too long.
     pub async fn end(mut self) {
         if tokio::time::timeout(EXIT_LIMIT, &mut self.task).await.is_err() {
             self.kill().await;
         }
     }
 
-    /// Ends the sentinel, and frees its share of the lock. The caller must sweep in its place.
+    /// Kills the sentinel, which closes its copy of the lock. The caller must then do the sweep itself.
     pub async fn kill(self) {
         self.kill.cancel();
         _ = tokio::time::timeout(EXIT_LIMIT, self.task).await;
@@ -92,7 +94,8 @@ pub(super) fn dismiss(pipe: impl AsFd) {
     let _ = rustix::io::write(pipe, b"\n");
 }
 
-/// Runs `pando-node sweep DATA`. Started by hand, it kills nothing while a node or guard uses the data folder.
+/// Runs `pando-node sweep DATA`. If a user starts it by hand, it kills nothing while a node or guard uses the data
+/// folder.
 pub fn main(data: &Path) -> ExitCode {
     let (text, code) = match sweep_folder(data) {
         Ok(0) => return ExitCode::SUCCESS,
@@ -110,7 +113,7 @@ fn sweep_folder(data: &Path) -> anyhow::Result<usize> {
     }
     anyhow::ensure!(data.join(MARK_FILE).exists(), "{data:?} is not the data folder of a node");
     let _lock = match GuardLock::acquire_existing(data, LOCK_LIMIT) {
-        // The next node process was faster, and it sweeps by itself.
+        // The next node process has taken the lock first, and does the sweep itself.
         Err(LockError::Held { .. }) => return Ok(0),
         lock => lock?,
     };

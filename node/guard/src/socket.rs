@@ -27,18 +27,12 @@ pub struct Parcel {
 }
 
 impl Parcel {
-    /// Encodes a message without descriptors.
-    ///
-    /// # Errors
-    /// The message exceeds [`MESSAGE_LIMIT`].
+    /// Encodes a message without descriptors. Fails if it exceeds [`MESSAGE_LIMIT`].
     pub fn new(message: &impl Serialize) -> Result<Self, CodecError> {
         Self::with(message, Vec::new())
     }
 
-    /// Encodes a message with at most three descriptors.
-    ///
-    /// # Errors
-    /// The message exceeds [`MESSAGE_LIMIT`].
+    /// Encodes a message with at most three descriptors. Fails if it exceeds [`MESSAGE_LIMIT`].
     pub fn with(message: &impl Serialize, descriptors: Vec<OwnedFd>) -> Result<Self, CodecError> {
         debug_assert!(descriptors.len() <= MAX_DESCRIPTORS);
         Ok(Self { bytes: codec::encode::<MESSAGE_LIMIT>(message)?, descriptors })
@@ -46,20 +40,14 @@ impl Parcel {
 }
 
 /// Creates a connected pair of non-blocking sockets. An exec closes them.
-///
-/// # Errors
-/// If the machine has no descriptors left.
 pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let (one, other) = rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     Ok((one, other))
 }
 
-/// Sends a parcel.
-///
-/// # Errors
-/// [`io::ErrorKind::WouldBlock`] if the other side must read first. The caller may then send the parcel again. Any
-/// other error means that the other side is gone.
+/// Sends a parcel. Fails with [`io::ErrorKind::WouldBlock`] if the other side must read first, and the caller may then
+/// try again. Any other error means that the other side is gone.
 pub fn send(socket: impl AsFd, parcel: &Parcel) -> io::Result<()> {
     let descriptors: Vec<BorrowedFd<'_>> = parcel.descriptors.iter().map(AsFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
@@ -81,8 +69,8 @@ pub fn send(socket: impl AsFd, parcel: &Parcel) -> io::Result<()> {
 /// Receives the next message with its descriptors. Returns `None` if the other side has closed the socket. `buffer`
 /// needs [`MESSAGE_LIMIT`] bytes, unless the sender has only short messages.
 ///
-/// # Errors
-/// [`io::ErrorKind::WouldBlock`] if no message waits, and [`io::ErrorKind::InvalidData`] if it cannot be decoded.
+/// Fails with [`io::ErrorKind::WouldBlock`] if no message waits, and with [`io::ErrorKind::InvalidData`] if the message
+/// cannot be decoded.
 pub fn receive<T: DeserializeOwned>(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

@@ -12,11 +12,11 @@ use super::procfs::{self, Stat};
 use crate::cgroups::RunCgroup;
 use crate::marks::{MARK_VARIABLE, limit_of};
 
-/// For how long leftovers are killed before they count as unkillable.
+/// How long a sweep tries to kill leftover processes before it reports them as unkillable.
 const SWEEP_LIMIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Why leftovers could not be removed.
+/// The reason why a sweep failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SweepError {
     /// `/proc` cannot be read.
@@ -28,22 +28,20 @@ pub enum SweepError {
          machine, before this node runs again"
     )]
     Left {
-        /// Their process ids.
+        /// The ids of the surviving processes.
         pids: Vec<i32>,
     },
 }
 
 /// Kills all processes with this mark and their descendants. Blocks until they are gone, and returns their number.
 /// The caller must hold the [`super::GuardLock`], and no guard may run.
-///
-/// # Errors
-/// [`SweepError::Left`] if some do not die.
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
 pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     let mut first_kill = None;
     let mut found = HashSet::new();
     let cgroup = crate::cgroups::left_over(mark);
-    // One search misses a process that forks and exits at just that moment.
+    // Two searches in a row must find nothing, because one search can miss a process that forks and exits at just that
+    // moment.
     let mut empty_searches = 0;
     while empty_searches < 2 {
         // A process can drop both marks, but it stays in its cgroup.
@@ -68,14 +66,12 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
 }
 
 /// The processes with this mark and their descendants, except for the calling process.
-///
-/// # Errors
-/// If `/proc` cannot be read.
 pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
     Ok(search(mark, &HashSet::new())?.iter().map(|process| process.pid).collect())
 }
 
-/// `known` holds the id and start time of processes that were found before. They may have lost their parent since.
+/// Finds the marked processes and their descendants. `known` holds the id and start time of processes that were found
+/// before, because those may have lost their marked parent since.
 fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     let own = rustix::process::getpid();
     let (mut found, mut others) = (Vec::new(), Vec::new());
@@ -101,7 +97,8 @@ fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
     Ok(procfs::read(pid, "environ")?.unwrap_or_default().split('\0').any(|found| found == entry))
 }
 
-/// Pins the process before it checks the start time again, so that the signal cannot hit a process that reuses the id.
+/// Sends SIGKILL to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
+/// process that reuses the id.
 fn kill(process: &Stat) {
     let Ok(pinned) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return };
     if matches!(Stat::of(process.pid), Ok(Some(now)) if now.started == process.started) {

@@ -1,5 +1,5 @@
-//! The few system calls that have no safe wrapper: fork, exec, signals. The only unsafe code of the guard, its reapers
-//! and the launcher.
+//! The few system calls that have no safe wrapper, such as fork, exec and those for signals. This is the only unsafe
+//! code of the guard, its reapers and the launcher.
 #![allow(unsafe_code)]
 
 pub mod accounts;
@@ -10,10 +10,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use rustix::process::Pid;
 
-/// Gives this process mounts of its own, which vanish when its last process has ended.
-///
-/// # Errors
-/// The process lacks the right.
+/// Gives this process its own mount namespace. The mounts in it vanish when its last process has ended.
 pub(crate) fn unshare_mounts() -> io::Result<()> {
     // SAFETY: this flag changes no memory and no descriptor of the process.
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -24,13 +21,14 @@ const HANDED_ON: RawFd = 3;
 
 /// Lets a descriptor survive the next exec. Call this only directly before that exec.
 pub(crate) fn hand_on(descriptor: &OwnedFd) -> io::Result<()> {
-    // SAFETY: the exec would close whatever has this number now.
+    // SAFETY: `dup2` may close another descriptor with this number, but the exec that follows would close it anyway.
     let is_done =
         unsafe { libc::dup2(descriptor.as_raw_fd(), HANDED_ON) >= 0 && libc::fcntl(HANDED_ON, libc::F_SETFD, 0) == 0 };
     if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Takes what [`hand_on`] has passed, so that the next exec closes it. Call this once, before any file is opened.
+/// Takes the descriptor that [`hand_on`] has passed, and lets the next exec close it. Call this once, before any file
+/// is opened.
 pub(crate) fn take_handed_on() -> Option<OwnedFd> {
     // SAFETY: the first call fails unless the descriptor is open, and nothing else in this process owns it yet.
     unsafe { (libc::fcntl(HANDED_ON, libc::F_SETFD, libc::FD_CLOEXEC) == 0).then(|| OwnedFd::from_raw_fd(HANDED_ON)) }
@@ -45,10 +43,7 @@ pub enum Fork {
     Child,
 }
 
-/// Forks this process.
-///
-/// # Errors
-/// The machine allows no more processes, or this process has several threads. The other threads would be missing in the
+/// Forks this process. It fails if the process has several threads, because the other threads would be missing in the
 /// child, and their locks would stay held.
 #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 pub fn fork() -> io::Result<Fork> {
@@ -71,9 +66,6 @@ const EXEC_STACK: usize = 256 * 1024;
 /// Starts a process that runs `become_it`, which must exec or exit. As with `posix_spawn`, the new process shares this
 /// process's memory and has its own stack, and the caller is suspended until the exec. A full fork would take about as
 /// long as the exec itself.
-///
-/// # Errors
-/// If the machine allows no more processes.
 pub fn fork_for_exec<F: Fn()>(become_it: &F) -> io::Result<Pid> {
     extern "C" fn begin<F: Fn()>(become_it: *mut libc::c_void) -> libc::c_int {
         // SAFETY: this is the reference that the parent passed, and the parent is suspended in the frame that owns it.
@@ -87,15 +79,15 @@ pub fn fork_for_exec<F: Fn()>(become_it: &F) -> io::Result<Pid> {
     if stack == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: with CLONE_VFORK this thread stands still until the child has its own memory or is gone, so nobody else
-    // uses the stack, the closure or what it refers to. The child has descriptors and signal actions of its own (no
+    // SAFETY: CLONE_VFORK suspends this thread until the child has called exec or exited. So only the child uses the
+    // stack, the closure and the values that it refers to. The child has its own descriptors and signal actions (no
     // CLONE_FILES and no CLONE_SIGHAND), and never returns from `begin`.
     let pid = unsafe {
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
         libc::clone(begin::<F>, stack.byte_add(EXEC_STACK), flags, std::ptr::from_ref(become_it).cast_mut().cast())
     };
     let failure = io::Error::last_os_error();
-    // SAFETY: it is our own mapping, and the child has left it.
+    // SAFETY: this function created the mapping, and the child no longer uses it.
     unsafe { libc::munmap(stack, EXEC_STACK) };
     if pid < 0 {
         return Err(failure);
@@ -136,7 +128,7 @@ pub fn exec(program: &CStr, arguments: &Strings, environment: &Strings) -> io::E
 /// Ignores these signals in this process and in its forks.
 pub fn ignore_signals(signals: &[i32]) {
     for signal in signals {
-        // SAFETY: SIG_IGN is no handler, so no code can run at a bad time; a bad number is refused.
+        // SAFETY: SIG_IGN installs no handler, so no code runs in a signal context. The call refuses an invalid number.
         unsafe { libc::signal(*signal, libc::SIG_IGN) };
     }
 }
@@ -144,30 +136,28 @@ pub fn ignore_signals(signals: &[i32]) {
 /// Gives every signal its default action and unblocks all, as a program expects to find them.
 pub fn reset_signals() {
     for signal in 1..=64 {
-        // SAFETY: SIG_DFL is no handler; SIGKILL, SIGSTOP and the C library's own signals are refused without harm.
+        // SAFETY: SIG_DFL installs no handler. The call refuses SIGKILL, SIGSTOP and the C library's own signals, which
+        // is harmless.
         unsafe { libc::signal(signal, libc::SIG_DFL) };
     }
     let nothing = signal_set(&[]);
-    // SAFETY: the set is initialised; the old one is not asked for.
+    // SAFETY: the set is initialised, and the pointer for the old set may be null.
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &nothing, std::ptr::null_mut()) };
 }
 
 /// Blocks these signals and returns a non-blocking descriptor that is readable when one of them is pending.
-///
-/// # Errors
-/// Where the machine has no descriptors left.
 pub fn signal_descriptor(signals: &[i32]) -> io::Result<OwnedFd> {
     let set = signal_set(signals);
-    // SAFETY: the set is initialised; the old one is not asked for.
+    // SAFETY: the set is initialised, and the pointer for the old set may be null.
     if unsafe { libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the set is initialised; -1 asks for a new descriptor.
+    // SAFETY: the set is initialised, and -1 asks for a new descriptor.
     let descriptor = unsafe { libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK) };
     if descriptor < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is new and nobody else's.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
@@ -179,7 +169,7 @@ pub fn take_signals(descriptor: &OwnedFd) -> Vec<i32> {
         if length != bytes.len() {
             break;
         }
-        // The number is the first field.
+        // The signal number is the first field of `signalfd_siginfo`.
         taken.push(i32::from_ne_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]));
     }
     taken
@@ -187,7 +177,7 @@ pub fn take_signals(descriptor: &OwnedFd) -> Vec<i32> {
 
 fn signal_set(signals: &[i32]) -> libc::sigset_t {
     let mut set = std::mem::MaybeUninit::uninit();
-    // SAFETY: `sigemptyset` initialises the set; `sigaddset` refuses bad numbers.
+    // SAFETY: `sigemptyset` initialises the set, and `sigaddset` refuses invalid numbers.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         for signal in signals {
@@ -198,9 +188,6 @@ fn signal_set(signals: &[i32]) -> libc::sigset_t {
 }
 
 /// Sends a signal to a process.
-///
-/// # Errors
-/// Where there is no such process or signal, or it is another user's.
 pub fn signal_process(pid: Pid, signal: i32) -> io::Result<()> {
     // SAFETY: `kill` touches no memory of this process.
     if unsafe { libc::kill(pid.as_raw_nonzero().get(), signal) } == 0 {
@@ -211,9 +198,6 @@ pub fn signal_process(pid: Pid, signal: i32) -> io::Result<()> {
 }
 
 /// Sends a signal to a process group.
-///
-/// # Errors
-/// Where there is no such group or signal.
 pub fn signal_group(group: Pid, signal: i32) -> io::Result<()> {
     // SAFETY: `kill` touches no memory of this process.
     if unsafe { libc::kill(-group.as_raw_nonzero().get(), signal) } == 0 {
@@ -238,24 +222,24 @@ pub fn close_descriptors_except(keep: &[&OwnedFd]) {
     close_range(first, RawFd::MAX, 0);
 }
 
-/// Lets an exec close every descriptor from 3 on.
+/// Sets close-on-exec for every descriptor from 3 on.
 pub fn close_descriptors_on_exec() {
     close_range(3, RawFd::MAX, libc::CLOSE_RANGE_CLOEXEC);
 }
 
 fn close_range(first: RawFd, last: RawFd, flags: libc::c_uint) {
-    // SAFETY: only descriptors that the caller gave up are closed; the arguments are plain numbers.
+    // SAFETY: the arguments are plain numbers, and the call closes only descriptors that the caller no longer uses.
     let result = unsafe { libc::syscall(libc::SYS_close_range, first, last, flags) };
     if result == 0 {
         return;
     }
-    // Before Linux 5.11.
+    // Linux before 5.11 lacks `close_range` or its flag, so handle the descriptors one by one.
     for descriptor in open_descriptors().into_iter().filter(|descriptor| (first..=last).contains(descriptor)) {
         if flags == 0 {
-            // SAFETY: as above.
+            // SAFETY: the caller no longer uses this descriptor.
             unsafe { libc::close(descriptor) };
         } else {
-            // SAFETY: sets a flag of a descriptor.
+            // SAFETY: the call only sets a flag of a descriptor.
             unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
     }

@@ -36,7 +36,8 @@ pub fn children() -> ChildList {
 }
 
 fn children_among(mut pids: Vec<Pid>) -> ChildList {
-    // If `/proc` hides the processes of other users, it hides the first process too.
+    // If `/proc` hides the processes of other users, it also hides PID 1. The list is still complete if this process
+    // has no children.
     let is_complete = pids.contains(&Pid::INIT) || !can_wait_for(WaitId::All);
     pids.retain(|pid| is_child(*pid));
     ChildList { pids, is_complete }
@@ -51,13 +52,13 @@ fn can_wait_for(id: WaitId<'_>) -> bool {
     rustix::process::waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT).is_ok()
 }
 
-/// Sends SIGKILL to every child of this process that is not in `spared`. Returns false only if it is certain that
-/// there was none. Their ids cannot be reused meanwhile, because only this process waits for them.
+/// Sends SIGKILL to every child of this process that is not in `spared`. Returns false only if it is certain that there
+/// was no such child. The ids cannot be reused meanwhile, because only this process reaps its children.
 pub fn kill_children(spared: &BTreeSet<i32>) -> bool {
     let ChildList { mut pids, is_complete } = children();
     pids.retain(|pid| !spared.contains(&pid.as_raw_nonzero().get()));
     for pid in &pids {
-        // This fails for a process of another user, which then counts as not gone.
+        // This fails for a process of another user, which then still counts as alive.
         let _ = sys::signal_process(*pid, libc::SIGKILL);
     }
     !pids.is_empty() || !is_complete

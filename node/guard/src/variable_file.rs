@@ -1,9 +1,8 @@
-//! Reads a file of variables, as systemd, Docker and the dotenv libraries know it. Nothing in it is expanded.
+//! Parses a file of variables in the format of systemd, Docker and the dotenv libraries. References such as `$NAME` are
+//! not expanded.
 
-/// The variables of a file, in its order.
-///
-/// # Errors
-/// A line is not valid. The text names the line, and never quotes it, because it may hold a secret.
+/// The variables of a file, in their order. An error gives the number of the invalid line. It never quotes the line,
+/// because that may hold a secret.
 pub(crate) fn parse(content: &[u8]) -> Result<Vec<(String, String)>, String> {
     let text = str::from_utf8(content).map_err(|_| "it is not UTF-8 text")?;
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
@@ -46,7 +45,7 @@ fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
     Ok((Some((name.to_owned(), value)), after))
 }
 
-/// The value up to its closing quote, and the text after that line. Only double quotes know escapes.
+/// Returns the value up to its closing quote, and the text after that line. Escapes work only in double quotes.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     let (mut value, mut chars) = (String::new(), text.chars());
     loop {

@@ -1,12 +1,12 @@
-//! The children of this node: starts, stops and watches them through the guard.
+//! Starts, stops and watches the children of this node through the guard.
 //!
 //! ```text
 //!   session ── start, stop, renew ──► Children ══ runs (one task) ══ guard ── reapers
-//!   session ◄─ Started, Ready, Exited ───────────────┘   └── one task a run: its output, its readiness, its messages
+//!   session ◄─ Started, Ready, Exited ───────────────┘   └── tasks of each run: output, checks, worker
 //! ```
 //!
-//! Decides nothing: what should run, when and where is the session's to know. An order is queued and returns at once; what
-//! came of it is an event.
+//! This module makes no decisions, because the session decides what runs and when. The session queues an order without
+//! waiting, and receives the result as an event.
 
 mod board;
 mod driver;
@@ -55,54 +55,55 @@ pub use self::traffic::ConnectionTraffic;
 use crate::files::NodeFiles;
 use crate::{ChildEvent, ChildOrder, Processes};
 
-/// Events that wait for the session. Beyond it they wait inside, a few for each run.
+/// The capacity of the channel of events to the session. Further events wait in the table of runs, at most a few for
+/// each run.
 const WAITING_EVENTS: usize = 256;
 
-/// Beyond the grace of its runs, a guard that is told to go has this long: for trees that die slowly, and for their output.
+/// The time that a shutdown may take beyond the grace period of the runs. Process trees may die slowly, and their
+/// output must still be read.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What [`ChildProcesses::launch`] needs.
+/// The settings for [`ChildProcesses::launch`].
 #[derive(Debug)]
 pub struct ChildOptions {
-    /// The node.
+    /// The name of the node.
     pub node: NodeName,
-    /// Its data folder. Children work in `work/` below it and their output lies in `logs/`.
+    /// The node's data folder. Children work in its subfolder `work/`, and their output is stored in `logs/`.
     pub data: PathBuf,
-    /// The disk of that folder.
+    /// The disk of the data folder.
     pub disk: Disk,
     /// The mark of the data folder, see [`pando_node_guard::mark`].
     pub mark: String,
-    /// The held lock of the data folder. It is kept until [`ChildProcesses::shutdown`] returns, else until the process ends.
+    /// The held lock of the data folder. It is released when [`ChildProcesses::shutdown`] returns, or else when the
+    /// process ends.
     pub lock: GuardLock,
-    /// The program that is the guard when called with the one argument `guard`: this very program, by default.
+    /// The program that becomes the guard if it is called with the argument `guard`. The default is the running
+    /// program.
     pub program: PathBuf,
     /// The folder with the node's certificate and key, for the obituary.
     pub identity: PathBuf,
     /// The source of the files of children. By default it has only the files in the data folder.
     pub files: NodeFiles,
-    /// The voters that the guard tells of this node's death.
+    /// The voters to which the guard reports the death of this node.
     pub voters: Vec<VoterAddress>,
-    /// For how long it tries. Default [`OBITUARY_LIMIT`].
+    /// How long the guard tries to send its obituary. The default is [`OBITUARY_LIMIT`].
     pub obituary_limit: Duration,
-    /// The size at which a file of a child's log is rotated. Default [`crate::logs::LOG_FILE_BYTES`].
+    /// The size at which a file of a child's log is rotated. The default is [`crate::logs::LOG_FILE_BYTES`].
     pub log_file_bytes: u64,
     /// The cgroups for the runs. By default there are none.
     pub cgroups: Cgroups,
-    /// Where the runs are shown to the rest of the node.
+    /// The shared list from which the rest of the node reads the status of the runs.
     pub board: RunBoard,
-    /// The name of the socket through which children send. By default there is none.
+    /// The name of the socket through which children send messages. By default there is none.
     pub node_socket: Option<String>,
-    /// Where traces of messages go. Default: nowhere.
+    /// The destination for the traces of messages. By default tracing is off.
     pub traces: Traces,
     /// The boot clock and the guard. By default they are the real ones.
     pub machine: Arc<dyn Machine>,
 }
 
 impl ChildOptions {
-    /// Options with the defaults, for a node without voters to tell.
-    ///
-    /// # Errors
-    /// Where this program's own path is unknown.
+    /// The default options, without voters for an obituary. Fails if the path of the running program is unknown.
     pub fn new(node: NodeName, data: PathBuf, mark: String, lock: GuardLock) -> io::Result<Self> {
         Ok(Self {
             identity: data.clone(),
@@ -125,49 +126,48 @@ impl ChildOptions {
     }
 }
 
-/// Why the children could not be taken care of.
+/// The reason why [`ChildProcesses::launch`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChildrenError {
     /// The guard could not be started.
     #[error("cannot start the guard {} guard", program.display())]
     Guard {
-        /// The program.
+        /// The path of the guard's program.
         program: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The guard did not answer.
     #[error("the guard ended or did not answer within {0:?} of its start: look for its message on standard error")]
     Silent(Duration),
-    /// The runtime or machine refused something.
+    /// An operation of the runtime or of the operating system failed.
     #[error("cannot {what}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
 
-/// The handle. Its orders are few for each run, and renewals replace each other, so the queue behind it needs no bound.
+/// A handle that starts and stops children. Its queue needs no bound, because each run causes only a few orders and
+/// renewals replace each other.
 ///
-/// Dropping the last one, or the receiver of events, without [`ChildProcesses::shutdown`] is like the death of the node: the guard kills everything and sends
-/// an obituary.
+/// If the last handle or the receiver of events is dropped without [`ChildProcesses::shutdown`], the guard acts as if
+/// the node had died. It kills all children and sends an obituary.
 #[derive(Debug, Clone)]
 pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
-    /// Renewals overtake other orders: preparing thousands of starts may take longer than a lease.
+    /// A separate queue that lets renewals overtake other orders, because preparing thousands of starts may take longer
+    /// than a lease.
     renewals: mpsc::UnboundedSender<ChildOrder>,
     board: RunBoard,
     machine: Arc<dyn Machine>,
 }
 
 impl ChildProcesses {
-    /// Starts the guard, and the task that talks to it. This process becomes a subreaper, so that nothing escapes when the
-    /// guard dies.
-    ///
-    /// # Errors
-    /// See [`ChildrenError`].
+    /// Starts the guard, and the task that talks to it. This process becomes a subreaper, so that no process escapes if
+    /// the guard dies.
     pub async fn launch(options: ChildOptions) -> Result<(Self, mpsc::Receiver<ChildEvent>), ChildrenError> {
         let (orders, received_orders) = mpsc::unbounded_channel();
         let (renewals, received_renewals) = mpsc::unbounded_channel();
@@ -183,12 +183,13 @@ impl ChildProcesses {
         self.board.clone()
     }
 
-    /// Stops everything, each run with at most this grace, then lets the guard go without an obituary. Returns when all is
-    /// gone, the guard included. A guard that takes much longer than the grace hangs, and is killed with all that it runs.
+    /// Stops all runs, each with at most this grace period, and then ends the guard without an obituary. Returns when
+    /// the runs and the guard are gone. If the guard takes much longer than the grace period, this kills it and all its
+    /// runs.
     pub async fn shutdown(&self, grace: Duration) {
         let (reply, mut done) = oneshot::channel();
         self.order(ChildOrder::Shutdown { grace, reply });
-        // Dropped where the guard was lost: then all is gone too.
+        // The sender is dropped if the guard was lost. All children are gone in that case too.
         if tokio::time::timeout(grace + SHUTDOWN_PATIENCE, &mut done).await.is_err() {
             tracing::error!("the guard does not exit: killing it and all children on this node");
             self.order(ChildOrder::KillGuard);

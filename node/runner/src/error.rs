@@ -1,4 +1,4 @@
-//! Why a runner ended without being told to.
+//! The errors that end a runner.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,41 +7,41 @@ use std::time::Duration;
 use pando_node_host::disk::remedy;
 use pando_protocol::ids::SessionId;
 
-/// Why the runner ended without being told to.
+/// The reason why the runner ended without a shutdown.
 #[derive(Debug, thiserror::Error)]
 pub enum RunnerError {
-    /// The guard died, and nothing that it ran is left.
+    /// The guard died, and all its processes are gone.
     #[error("the guard has died: the children on this node could no longer be fenced, so all of them were killed")]
     GuardLost {
-        /// The sessions that are known to be over by that.
+        /// The sessions that are therefore known to be over.
         over: Vec<SessionId>,
     },
-    /// The guard did not do its duty. It was killed, and nothing that it ran is left.
+    /// The guard hung or missed a fence. The node has killed it, and all its processes are gone.
     #[error("{silence}, so the children on this node were not fenced: all of them were killed")]
     GuardSilent {
-        /// What was wrong with it.
+        /// The failure of the guard.
         silence: Silence,
-        /// The sessions that are known to be over by that.
+        /// The sessions that are therefore known to be over.
         over: Vec<SessionId>,
     },
-    /// What the guard ran could not be killed in time.
+    /// The guard failed, and its processes could not be killed in time.
     #[error(
         "{0}, and its children may still run: look for processes with PANDO_SESSION in their environment, and kill \
          them before you start this node again"
     )]
     NotCleanedUp(Silence),
-    /// The session could not be written down before anything starts under it.
+    /// The session could not be recorded on disk, which is required before any run starts under it.
     #[error("cannot write the session to {}: {}, then start the node again", .path.display(), remedy(.source))]
     Record {
-        /// The file.
+        /// The path of the record.
         path: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
 
 impl RunnerError {
-    /// The sessions of which nothing is left, and of which the cluster may not know it.
+    /// The sessions whose processes are all gone, although the cluster may not know that yet.
     pub fn known_over(&self) -> &[SessionId] {
         match self {
             Self::GuardLost { over } | Self::GuardSilent { over, .. } => over,
@@ -50,16 +50,16 @@ impl RunnerError {
     }
 }
 
-/// What is wrong with the guard.
+/// The way in which the guard has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
-    /// It is dead.
+    /// The guard is dead.
     #[error("the guard has died")]
     Dead,
-    /// It owed a word for so long.
+    /// The guard has not answered for this long.
     #[error("the guard has not answered for {0:?}")]
     Unanswered(Duration),
-    /// The lease is over, and it did not say that it killed.
+    /// The lease is over, and the guard did not report that it killed the children.
     #[error("the guard did not confirm that it killed the children of an expired lease")]
     Unfenced,
 }

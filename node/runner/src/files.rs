@@ -1,4 +1,4 @@
-//! The content of the files that specs name. See `docs/design.md#files`.
+//! Stores, fetches and installs the files that specs name. See `docs/design.md#files`.
 //!
 //! ```text
 //!   pando apply ──► files/stored on the voters ──┬──► work/PATH, the child's own folder
@@ -51,21 +51,23 @@ pub struct NodeFiles {
     /// The runs that wait for a download.
     pub awaited: AwaitedFiles,
     data: PathBuf,
-    /// The files that specs have sent to this node.
+    /// The files that clients have uploaded with their specs, if this node is a voter.
     pub stored: FileFolder,
     cache: FileFolder,
     downloads: Downloads,
     others: Option<(NodeName, Peers, Directory)>,
-    /// A child always takes the same lock, so two of its runs never write to its folder at once.
+    /// The locks for writing to the folders of children. A child always maps to the same lock, so two of its runs never
+    /// write to its folder at once.
     installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
-    /// One file at a time comes from the voters, so that the workers of a pool do not all fetch the same one.
+    /// This lock lets only one file at a time be fetched from the voters, so that the workers of a pool do not all
+    /// fetch the same file.
     fetching: Arc<Mutex<()>>,
     /// The specs whose files are being fetched ahead, and the packages that are being fetched and unpacked.
     preparing: SharedWork<Checksum>,
     unpacking: SharedWork<PathBuf>,
-    /// One package is unpacked at a time, which leaves the disk to the log.
+    /// This lock lets only one package at a time be unpacked, so that the disk stays responsive for the Raft log.
     unpacking_turn: Arc<Mutex<()>>,
-    /// Wakes the upkeep if a stored file may be missing or surplus.
+    /// Wakes the task that maintains the stored files, if one of them may be missing or no longer needed.
     pub changed: Arc<Notify>,
 }
 
@@ -94,10 +96,7 @@ impl NodeFiles {
         Self { others: Some((own, peers, directory)), ..self }
     }
 
-    /// A file without a name on the disk of the data folder.
-    ///
-    /// # Errors
-    /// The disk refuses it.
+    /// Creates an unnamed temporary file on the disk of the data folder.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn scratch_file(&self) -> std::io::Result<DropAside<std::fs::File>> {
         let data = self.data.clone();
@@ -143,10 +142,7 @@ impl NodeFiles {
         has.map_or_else(PeerFileAnswer::Failed, PeerFileAnswer::Has)
     }
 
-    /// The content of a stored file, from this node or from a voter.
-    ///
-    /// # Errors
-    /// No voter that answers has the file.
+    /// The content of a stored file, from this node or from a voter. Fails if no reachable voter has the file.
     pub async fn fetch(&self, file: Checksum) -> Result<Bytes, String> {
         let content = match self.read_stored(file).await {
             None => self.read_elsewhere(file).await,
@@ -156,16 +152,15 @@ impl NodeFiles {
     }
 
     /// Makes sure that the own folder of a run has the files of its spec. `child` is that folder, relative to `work/`.
-    ///
-    /// # Errors
-    /// A file cannot be obtained or written. The text is the cause of the failed start.
+    /// The text of an error becomes the cause of the failed start.
     pub async fn install(
         &self,
         (path, run): (&Path, Incarnation),
         child: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
-        // A package may bring files that the last spec listed one by one, so those go first.
+        // Remove the single files of the previous spec first, because a package of the new spec may contain the same
+        // names.
         let known = spec.clone();
         if !spec.is_transitory() {
             self.in_folder(child, move |folder| folder.update_list(&known.files)).await?;
@@ -241,7 +236,7 @@ impl NodeFiles {
         read.inspect_err(|_| self.changed.notify_one()).ok()
     }
 
-    /// Reads from the first voter that says that it has the file, so a dead voter causes no delay.
+    /// Reads a file from the first voter that reports having it, so a dead voter causes no delay.
     pub async fn read_elsewhere(&self, file: Checksum) -> Option<Bytes> {
         let (own, peers, directory) = self.others.as_ref()?;
         let (has, get) =
@@ -283,15 +278,15 @@ async fn on_own_thread<T: Send + 'static>(
     done.await.map_err(|_| "the thread for its files panicked, which is a bug")?
 }
 
-/// A node has this long to say which files it has.
+/// The time limit for a node to answer which files it has.
 pub const QUESTION_LIMIT: Duration = Duration::from_secs(2);
-/// A file has this long to travel between two nodes.
+/// The time limit for the transfer of a file between two nodes.
 pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
 /// A node answers after this time if its download is not finished. It is shorter than [`QUESTION_LIMIT`].
 const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
-/// A start fails if the voters do not hand out a file for this long. A voter can restart in that time.
+/// A start fails if no voter supplies a file for this long. A voter can restart within that time.
 const FETCH_PATIENCE: Duration = Duration::from_secs(10);
-/// The pause between two of those tries.
+/// The pause between two attempts to fetch a file from the voters.
 const FETCH_AGAIN: Duration = Duration::from_millis(250);
 /// The most children whose folders are written at once. Others wait.
 const INSTALLS_AT_ONCE: usize = 8;

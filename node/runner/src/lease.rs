@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use pando_node_guard::{BootTime, FENCE_MARGIN};
 
-/// After the kill time, the guard has this long to report the fence. The promise that no child runs twice assumes that
-/// the guard is scheduled within 100 ms.
+/// After the kill time, the guard has this long to report the fence. The guarantee that no child runs twice assumes
+/// that the guard is scheduled within 100 ms.
 pub(crate) const FENCE_PATIENCE: Duration = Duration::from_millis(100);
 /// The most unanswered beats to remember. An answer to an older beat would come too late to renew the lease.
 const BEATS_KEPT: usize = 256;
-/// The peak age of a lease is remembered for this long, so that a scrape once a minute sees every near miss.
+/// The peak age of a lease is remembered for this long, so that a metrics scrape once a minute sees every lease that
+/// nearly ran out.
 const OLDEST_KEPT: Duration = Duration::from_secs(60);
 
 /// The lease of one session.
@@ -40,7 +41,7 @@ pub struct SentBeat {
     pub number: u64,
     /// The number of the newest answered beat.
     pub answered: u64,
-    /// How long ago that answered beat was sent.
+    /// The time since the newest answered beat was sent.
     pub answered_age: Duration,
 }
 
@@ -67,7 +68,7 @@ impl Lease {
         SentBeat { number, answered, answered_age }
     }
 
-    /// Takes the answer to a beat. Returns the new end of the lease if the answer has extended it.
+    /// Handles the answer to a beat. Returns the new end of the lease if the answer has extended it.
     pub fn answered(&mut self, number: u64) -> Option<BootTime> {
         let position = self.sent.iter().position(|(sent, _)| *sent == number)?;
         let (_, sent) = self.sent[position];
@@ -84,7 +85,7 @@ impl Lease {
         now.since(self.answered.1)
     }
 
-    /// The longest gap between two beats since the newest answered one. A long gap shows that this node did not run.
+    /// The longest gap between two beats since the newest answered one. A long gap shows that this node was paused.
     pub fn longest_pause(&self, now: BootTime) -> Duration {
         let beats = || self.sent.iter().map(|(_, at)| *at);
         let pauses = std::iter::once(self.answered.1).chain(beats()).zip(beats().chain([now]));
@@ -111,8 +112,8 @@ impl Lease {
         self.end().minus(FENCE_MARGIN)
     }
 
-    /// Whether the guard should have reported its fence by now. That is so if the lease is over, and this node has
-    /// waited for the report since it noticed the kill time. A node that was paused across the kill time must wait
+    /// Whether the guard should have reported its fence by now. That is the case if the lease is over, and this node
+    /// has waited for the report since it noticed the kill time. A node that was paused across the kill time must wait
     /// first, because the report may still be unread.
     pub fn fence_is_missing(&mut self, now: BootTime) -> bool {
         if now < self.kill_at() {

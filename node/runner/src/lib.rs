@@ -1,23 +1,24 @@
-//! Runs what the cluster wants to run on this node.
+//! Runs the children that the cluster assigns to this node.
 //!
 //! ```text
 //!   voters ◄─ Ask, Beat, Observe ── [Runner] ── start, stop, renew ──► children ──► guard ──► reapers
 //!          ── Granted, Answer, Desired ──►     ◄── started, ready, exited ──
 //! ```
 //!
-//! The runner decides nothing about what should run: it compares what it is told with what runs (`plan`), and acts. It acts
-//! under one session at a time, and never after its lease.
+//! The runner does not decide what should run. It compares the desired state with the actual runs (`plan`), and starts
+//! or stops runs until they match. It holds one session at a time, and never acts under a session whose lease has
+//! ended.
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `session` | the main loop: gets a session, compares the desired runs with the actual ones, and reports |
-//! | `lease` | when a lease ends, and why one was lost |
-//! | `record` | the sessions on disk, which the next node process proves to be over |
-//! | `voters` | the streams to the voters |
-//! | `messages` | the orders and reports between `session` and `children` |
-//! | `children` | processes: their start, readiness, stop and exit, and the connection to the guard |
-//! | `worker` | the connection to a child that has a mailbox |
-//! | `logs` | the output of children |
+//! | `session` | The main loop. It gets a session, starts and stops runs, and reports to the leader. |
+//! | `lease` | Computes when a lease ends, and why one was lost. |
+//! | `record` | Stores the sessions on disk, so that the next node process can prove that they are over. |
+//! | `voters` | Maintains the streams to the voters. |
+//! | `messages` | Defines the orders and events between `session` and `children`. |
+//! | `children` | Starts, checks and stops processes through the guard. |
+//! | `worker` | Talks to a child that has a mailbox. |
+//! | `logs` | Stores and reads the output of children. |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 

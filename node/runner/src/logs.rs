@@ -29,14 +29,14 @@ pub use self::reader::LogReader;
 
 /// The newest file of a child's log.
 pub const LOG_FILE: &str = "output.log";
-/// How many files are kept for a child.
+/// The number of log files that are kept for a child.
 pub const LOG_FILES: u32 = 3;
-/// Most bytes in one file.
+/// The most bytes in one log file.
 pub const LOG_FILE_BYTES: u64 = 10 << 20;
-/// A longer line is stored in several parts.
+/// The most bytes in one record. A longer line is stored in several parts.
 pub const LINE_BYTES: usize = 16 << 10;
 
-/// The folder of a path below a folder of all paths: names as folders.
+/// The folder for a path below `root`. Each name in the path becomes one level of folders.
 pub fn folder_of(root: &FilePath, path: &Path) -> PathBuf {
     root.join(path.as_str().trim_start_matches('/'))
 }
@@ -46,10 +46,8 @@ pub fn log_folder(data: &FilePath, path: &Path) -> PathBuf {
     folder_of(&data.join("logs"), path)
 }
 
-/// The last `lines` lines of a child on this node, the oldest first. Blocks the calling thread.
-///
-/// # Errors
-/// A log exists and cannot be read completely.
+/// The last `lines` lines of a child on this node, oldest first. Blocks the calling thread. Fails if a log exists but
+/// cannot be read completely.
 #[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn tail(data: &FilePath, node: &NodeName, path: &Path, lines: usize) -> io::Result<Vec<LogLine>> {
     let tail = lines.try_into().unwrap_or(u32::MAX);

@@ -19,18 +19,19 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, ProcessSpec, Signal};
 use tokio::sync::{mpsc, oneshot};
 
-/// Starts and stops processes. A node uses [`crate::children::ChildProcesses`]; the tests of sessions bring their own.
+/// Starts and stops processes. A node uses [`crate::children::ChildProcesses`], and the tests of sessions use a fake.
 pub trait Processes: Send + 'static {
     /// The clock for leases and kill times.
     fn now(&self) -> BootTime;
     /// Queues an order and returns at once. The result arrives as a [`ChildEvent`].
     fn order(&self, order: ChildOrder);
 
-    /// From now on, no stop waits for the connections of a service. The node is shutting down and has little time.
+    /// Makes all stops skip the wait for the connections of a service from now on. The runner calls this if a shutdown
+    /// has little time left.
     fn hurry(&self) {}
 }
 
-/// What the node wants done with its children. An order for a run that is unknown or has ended has no effect.
+/// An order from the session to the children. An order for a run that is unknown or has ended has no effect.
 #[derive(Debug)]
 pub enum ChildOrder {
     /// Starts a run.
@@ -45,18 +46,19 @@ pub enum ChildOrder {
     Signal(Incarnation, Signal, SignalReply),
     /// Delivers messages to their workers.
     Deliver(Vec<Hand>),
-    /// Pauses or resumes reading from the workers, and their timeouts. Workers that are stopping are still read.
+    /// Pauses or resumes reading from the workers, together with their timeouts. Workers that are stopping are still
+    /// read.
     HoldWorkers(bool),
     /// Lets a session run until this kill time. A session that is over stays over. The guard confirms with
     /// [`FromGuard::Renewed`], but may skip a renewal that a later one has replaced.
     Renew(SessionId, BootTime),
     /// Kills the runs of a session, except those that outlive it. [`FromGuard::Gone`] follows.
     EndSession(SessionId),
-    /// Sets the voters that the guard tells of this node's death.
+    /// Sets the voters to which the guard reports the death of this node.
     SetVoters(Vec<VoterAddress>),
     /// Passes [`ToGuard::Pace`] or [`ToGuard::Limit`] on to the guard.
     TellGuard(ToGuard),
-    /// Asks whether the guard is alive. [`FromGuard::Here`] follows, with this number or a later one.
+    /// Pings the guard. It answers with [`FromGuard::Here`], with this number or a later one.
     CallGuard(u64),
     /// Kills a guard that does not answer. [`ChildEvent::GuardLost`] follows.
     KillGuard,
@@ -64,7 +66,7 @@ pub enum ChildOrder {
     Shutdown {
         /// The longest grace period that any run gets.
         grace: Duration,
-        /// Notified when everything is gone.
+        /// Gets a reply when all runs and the guard are gone.
         reply: oneshot::Sender<()>,
     },
 }
@@ -74,12 +76,12 @@ pub enum ChildOrder {
 pub struct RunStart {
     /// The child.
     pub path: Path,
-    /// The run. It starts only if its number is above all that ran at this path before. With `on_disconnect = "continue"`, the
-    /// newest run may start again after its end.
+    /// The run. It starts only if its number is above all that ran at this path before. With
+    /// `on_disconnect = "continue"`, the newest run may start again after its end.
     pub incarnation: Incarnation,
-    /// The session it belongs to; it must have been renewed before.
+    /// The session that the run belongs to. It must have been renewed before.
     pub session: SessionId,
-    /// How to run it.
+    /// The spec of the run.
     pub spec: Arc<ProcessSpec>,
 }
 
@@ -91,43 +93,44 @@ pub type SignalReply = oneshot::Sender<io::Result<Signalled>>;
 pub struct Signalled {
     /// The run.
     pub incarnation: Incarnation,
-    /// Its main process.
+    /// The id of the main process.
     pub pid: u32,
 }
 
-/// What happened to a run, a session or the guard.
+/// An event of a run, a session or the guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChildEvent {
     /// A run has started, is ready, or will never start. The cluster gets this observation.
     Observed(Observation),
-    /// Its worker settled messages. Before `Exited`.
+    /// The run's worker has settled messages. This event always comes before the run's `Exited`.
     Settled {
         /// The run.
         incarnation: Incarnation,
-        /// In the order in which it said it.
+        /// The settlements, in the order in which the worker sent them.
         settlements: Vec<Settlement>,
     },
-    /// Its whole process tree is gone, probes included, its output is read, and all is told that its worker said.
+    /// All processes and probes of the run are gone. Its output is read, and all results of its worker were reported.
     Exited {
         /// The child.
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// How it ended.
+        /// How the run ended.
         exit: Exit,
-        /// The hands that are accused of it.
+        /// The numbers of the deliveries that may have caused the exit.
         started: Vec<u64>,
         /// How long ago the tree ended. The backoff delay counts from then.
         age: Duration,
         /// Whether a SIGTERM to all processes of the node would explain the exit.
         may_be_service_stop: bool,
     },
-    /// What the guard says about itself or about a whole session. [`FromGuard::Gone`] follows the session's last exit.
+    /// A message of the guard about itself or about a whole session. [`FromGuard::Gone`] follows the session's last
+    /// exit.
     Guard(FromGuard),
-    /// The guard died. The last event: the node must exit.
+    /// The guard died. This is the last event, and the node must exit.
     GuardLost {
-        /// Its reapers have ended their trees, what was left was swept, and the lock is held again: nothing that ran here is
-        /// left. *False* where that is not known.
+        /// Whether it is certain that no child is left. That requires that the reapers have ended, the sweep has
+        /// succeeded, and the node holds the lock again.
         nothing_left: bool,
     },
 }
@@ -135,26 +138,26 @@ pub enum ChildEvent {
 /// The channel on which the tasks of all runs report.
 pub(crate) type Reporter = mpsc::UnboundedSender<(Incarnation, RunReport)>;
 
-/// What the tasks of a run report to the table of runs.
+/// A report from one of the tasks of a run to the table of runs.
 #[derive(Debug)]
 pub(crate) enum RunReport {
     /// The run is ready.
     Ready,
-    /// The run was not ready within this time. The text says what a network probe did last.
+    /// The run was not ready within this time. The text is the last failure of a network check.
     Unready(Duration, Option<String>),
     /// The result of the liveness check, as in [`Observation::Checked`].
     Checked(Option<String>),
     /// The result of the repeated readiness check, as in [`Observation::Rechecked`].
     Rechecked(Option<String>),
-    /// The run asks for this much time from now on.
+    /// The run requests this much time from now on, with `EXTEND_TIMEOUT_USEC=`.
     Extend(Duration),
-    /// A probe is due. The channel receives why it failed, if it did.
+    /// A probe must run now. The channel receives its result.
     Probe(Command, oneshot::Sender<Result<(), String>>),
     /// The running probe takes too long.
     KillProbe,
     /// The output has been read to its end. These are the last lines of standard error.
     Drained(String),
-    /// The connections of its service have ended, or have had their time.
+    /// The connections of the run's service have ended, or the time to drain them is over.
     ConnectionsOver,
     /// The exit may be reported now.
     DelayOver,
@@ -170,34 +173,34 @@ pub(crate) enum RunReport {
     Closed(Remains),
 }
 
-/// Why a worker is to be killed.
+/// The reason why a worker must be killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KillReason {
-    /// It was not ready in this time.
+    /// The worker was not ready within this time.
     Unready(Duration),
-    /// It worked on these deliveries without progress for this long.
+    /// The worker made no progress on started deliveries.
     Hung {
-        /// For how long.
+        /// The time without progress.
         limit: Duration,
-        /// The deliveries.
+        /// The numbers of the hung deliveries.
         deliveries: BTreeSet<u64>,
     },
-    /// It held messages and started none for this long.
+    /// The worker held messages and started none of them for this long.
     Idle(Duration),
-    /// It said too much that cannot be taken; the last of it.
+    /// The worker sent too many invalid lines. The text is the error for the last one.
     InvalidLines(String),
-    /// It closed its socket and went on running.
+    /// The worker closed its socket but kept running.
     Closed,
 }
 
-/// What the run of a worker leaves behind.
+/// The unsettled deliveries and the last refused line of a worker that has ended.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Remains {
-    /// The deliveries that it had started and not settled.
+    /// The deliveries that the worker had started and not settled.
     pub started: Vec<u64>,
-    /// Those of them that the verdict blames, where it was killed for one.
+    /// The started deliveries that are to blame, if the worker was killed for a [`KillReason`].
     pub blamed: Vec<u64>,
-    /// The deliveries that it had got and not started, if it had room to start one.
+    /// The deliveries that the worker had received but not started, if it had the capacity to start one.
     pub unstarted: Vec<u64>,
     /// The last line that the node refused, and the reason.
     pub refused: Option<String>,

@@ -1,7 +1,7 @@
-//! Where the own folder of a run is, and when it is deleted.
+//! Names the own folder of a run, and deletes it if it is temporary.
 //!
-//! A child of a spec keeps its folder. Spawned children and tasks have ever new names, so their folders would fill the
-//! disk. Each of their runs gets a new folder, which is deleted when the run ends.
+//! A child of a spec keeps its folder. Spawned children and tasks get a new name each time, so their folders would fill
+//! the disk. Each of their runs therefore gets a temporary folder, which is deleted when the run ends.
 
 use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
@@ -12,7 +12,7 @@ use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::sync::watch;
 
-/// The folder below `work/` for the folders of single runs. No tree can have this name.
+/// The folder below `work/` that holds the temporary folders of runs. No tree can have this name.
 const OF_RUNS: &str = ".runs";
 
 /// The own folder of a run, relative to `work/`.
@@ -20,7 +20,7 @@ pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {
     if spec.is_transitory() { format!("{OF_RUNS}/{}", run.0) } else { child.as_str()[1..].into() }
 }
 
-/// Deletes the folders of single runs. Clones share the deletions that are under way.
+/// Deletes the temporary folders of runs. Clones share the list of deletions in progress.
 #[derive(Debug, Clone)]
 pub struct RunFolders {
     work: PathBuf,
@@ -29,12 +29,13 @@ pub struct RunFolders {
 }
 
 impl RunFolders {
-    /// The folders below this `work/`.
+    /// Manages the temporary folders below this `work/`.
     pub fn new(work: PathBuf) -> Self {
         Self { work, deleting: watch::Sender::default() }
     }
 
-    /// Deletes the folder of a run that is over, unless the child keeps it. This does not wait, because a folder may be large.
+    /// Deletes the temporary folders of a run that has ended, if it has any. This does not wait, because a folder may
+    /// be large.
     pub fn discard(&self, run: Incarnation, spec: &ProcessSpec) {
         let own = spec.is_transitory().then(|| format!("{OF_RUNS}/{}", run.0));
         let of_container = spec.image.as_ref().map(|_| container::changes_folder(run.0));
@@ -42,7 +43,8 @@ impl RunFolders {
         if folders.is_empty() {
             return;
         }
-        // Only such a child starts again with the same incarnation, and so with the same folder.
+        // Only a child with `on_disconnect = "continue"` starts again with the same incarnation, and so with the same
+        // folder.
         let deleting = (spec.on_disconnect == OnDisconnect::Continue).then(|| self.deleting.clone());
         deleting.iter().for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
         DiskThreads::Bulk.detach(move || {
@@ -58,13 +60,14 @@ impl RunFolders {
         self.deleting.borrow().contains(&run)
     }
 
-    /// Returns once it is not.
+    /// Waits until the folder of this run is no longer being deleted.
     pub async fn deleted(&self, run: Incarnation) {
         _ = self.deleting.subscribe().wait_for(|runs| !runs.contains(&run)).await;
     }
 }
 
-/// Deletes the folders that an earlier process of this node has left. Call it before the first run starts. It blocks on the disk.
+/// Deletes the folders that an earlier process of this node has left. Call it before the first run starts. It blocks on
+/// the disk.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 pub fn discard_leftovers(work: &FilePath) {
     for entry in fs::read_dir(work.join(OF_RUNS)).into_iter().flatten().flatten() {
@@ -73,7 +76,7 @@ pub fn discard_leftovers(work: &FilePath) {
     }
 }
 
-/// The next start of the node deletes what is left.
+/// Deletes a folder. If that fails, the next start of the node deletes the rest.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 fn delete(folder: &FilePath) {
     if let Err(error) = fs::remove_dir_all(folder)

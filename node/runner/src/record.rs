@@ -1,8 +1,9 @@
-//! The sessions under which processes of this node may still run, on disk: what the next node process proves over once it
-//! holds the guard's lock and has swept, where it is in the same [`ProcessScope`].
+//! Records on disk the sessions under which processes of this node may still run. The next node process can prove that
+//! these sessions are over once it holds the guard's lock and has swept, provided that it runs in the same
+//! [`ProcessScope`].
 //!
-//! A line a session: its number, the place, and `stopped` where all was stopped because the node was told to go. Lines of an older
-//! format had no place, and prove nothing.
+//! The file has one line for each session. A line holds the session id, the scope, and `stopped` if a shutdown has
+//! stopped all children. Lines in an older format have no scope, and prove nothing.
 
 pub mod scope;
 
@@ -16,30 +17,30 @@ use tokio::task::JoinHandle;
 
 use self::scope::ProcessScope;
 
-/// The file in the data folder.
+/// The name of the record in the data folder.
 const FILE: &str = "sessions";
-/// The last word of a session under which all was stopped.
+/// The last field in the line of a session whose children were all stopped by a shutdown.
 const STOPPED: &str = "stopped";
 
-/// The sessions. The runner changes them in memory, and keeps its lease alive while they are saved.
+/// The recorded sessions. The runner changes them in memory, and keeps renewing its lease while they are saved.
 #[derive(Debug)]
 pub struct SessionRecord {
     disk: Disk,
     here: ProcessScope,
-    /// With whether all was stopped under them.
+    /// The sessions, each with whether a shutdown has stopped all its children.
     sessions: Vec<(SessionId, bool)>,
-    /// Whether they have changed since the last write began.
+    /// Whether the sessions have changed since the last write began.
     is_changed: bool,
     writing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl SessionRecord {
-    /// Reads the record. Only called while the guard's lock is held and no process of an older guard was left: then every
-    /// session that was begun where this process is, `here`, is over. Those of other places are left out: their lease decides.
+    /// Reads the record. The caller must hold the guard's lock, and must have made sure that no process of an older
+    /// guard is left. Every session that began in the scope `here` is then over. Sessions from other scopes are left
+    /// out, so they end only with their lease.
     ///
-    /// # Errors
-    /// Where the file cannot be read. A line that is none is left out: it was being written when the machine stopped, so
-    /// nothing ran under it.
+    /// An invalid line is left out too. It was being written when the machine stopped, so no run started under that
+    /// session.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(folder: &Path, here: ProcessScope) -> io::Result<Self> {
         let text = match fs::read_to_string(folder.join(FILE)) {
@@ -60,7 +61,7 @@ impl SessionRecord {
         Ok(Self { disk: Disk::new(folder), here, sessions, is_changed: false, writing: None })
     }
 
-    /// The same record, whose writes count for the measurements of the node's disk.
+    /// Makes the writes of this record count in the latency measurements of `disk`.
     #[must_use]
     pub fn on(self, disk: Disk) -> Self {
         Self { disk, ..self }
@@ -76,26 +77,26 @@ impl SessionRecord {
         self.sessions.iter().map(|(session, _)| *session).collect()
     }
 
-    /// Those among them under which all was stopped because the node was told to go.
+    /// The sessions whose children were all stopped by a shutdown.
     pub fn stopped(&self) -> Vec<SessionId> {
         self.sessions.iter().filter(|(_, is_stopped)| *is_stopped).map(|(session, _)| *session).collect()
     }
 
-    /// Where it stands.
+    /// The path of the record.
     pub fn path(&self) -> PathBuf {
         self.disk.folder().join(FILE)
     }
 
-    /// Adds a session. Nothing may count under it until the record [is saved](Self::is_saved). Older sessions are forgotten
-    /// unless they are among `left`.
+    /// Adds a session. No run may start or be adopted under it until the record [is saved](Self::is_saved). Older
+    /// sessions are forgotten unless they are in `left`.
     pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) {
         self.sessions.retain(|(older, _)| left.contains(older));
         self.sessions.push((session, false));
         self.is_changed = true;
     }
 
-    /// Notes that all children were stopped under the session that the node held when it was asked to shut down. If no leader
-    /// hears that, as when a whole cluster stops, the next process reports it.
+    /// Notes that all children were stopped under the session that the node held when it was asked to shut down. If no
+    /// leader receives that report, as when a whole cluster stops, the next node process sends it.
     pub fn stop(&mut self, held: SessionId) {
         self.sessions.iter_mut().for_each(|(session, is_stopped)| *is_stopped |= *session == held);
         self.is_changed = true;
@@ -107,9 +108,6 @@ impl SessionRecord {
     }
 
     /// Writes all changes to disk. This is cancel-safe: the next call waits for the write that is under way.
-    ///
-    /// # Errors
-    /// The disk refuses the write.
     pub async fn save(&mut self) -> io::Result<()> {
         loop {
             if let Some(writing) = &mut self.writing {
@@ -144,7 +142,7 @@ mod tests {
     use super::*;
     use crate::record::scope::tests::place;
 
-    /// The record as a node process that takes the folder finds it.
+    /// The sessions that a new node process on this folder can prove to be over.
     fn found(folder: &Path) -> Vec<SessionId> {
         taken(folder).1.sessions()
     }

@@ -13,7 +13,7 @@
 //! | `messages`, `outbox` | Sends beats and observations, and handles the messages of voters. |
 //! | `mail` | Passes deliveries to workers, and reports their results. |
 //! | `guard`, `guard_watch` | Handles the guard's messages, and notices a guard that hangs. |
-//! | `over`, `surviving` | Ends a session, and carries kept runs over to the next one. |
+//! | `over`, `surviving` | Ends a session, and carries surviving runs over to the next one. |
 //! | `leaving` | Shuts the node down in order. |
 //! | `handle` | Gives the rest of the node access to the runner. |
 
@@ -62,21 +62,21 @@ use crate::voters::{Heard, Voters};
 /// The description of a node in its request for a session.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// Its name.
+    /// The name of the node.
     pub node: NodeName,
-    /// The address that it advertises.
+    /// The address that the node advertises.
     pub address: String,
-    /// Voter or agent.
+    /// Whether the node is a voter or an agent.
     pub role: NodeRole,
-    /// Its labels.
+    /// The labels of the node.
     pub labels: Vec<Label>,
-    /// Its capacity.
+    /// The capacity of the node, in slots.
     pub slots: u32,
     /// The id of the node process.
     pub pid: u32,
 }
 
-/// The times of a runner.
+/// The beat interval and the lease length of a runner.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseTimes {
     /// The time between two beats.
@@ -85,7 +85,8 @@ pub struct LeaseTimes {
     pub lease: Duration,
 }
 
-/// The runner. Delays count on tokio's clock, and leases on the boot clock.
+/// Holds the node's session, and starts and stops its children. Delays use tokio's clock, and leases use the boot
+/// clock.
 pub struct Runner<P: Processes> {
     facts: Facts,
     pace: LeaseTimes,
@@ -93,9 +94,10 @@ pub struct Runner<P: Processes> {
     processes: P,
     record: SessionRecord,
     state: SessionState,
-    /// The sessions that are over, but whose processes the guard has not reported gone yet. Kept runs do not count.
+    /// The sessions that are over, but whose processes the guard has not reported gone yet. Runs that survive a
+    /// disconnect do not count.
     lingering: BTreeSet<SessionId>,
-    /// The kept runs, while the runner has no session.
+    /// The runs that have survived the last session, while the runner has no session.
     kept: SurvivingRuns,
     guard: GuardWatch,
     requests: mpsc::Receiver<SignalRequest>,
@@ -109,7 +111,7 @@ pub struct Runner<P: Processes> {
     refusal: Option<String>,
     /// The newest session that this node has ever begun. Session ids grow, so a higher id was never begun.
     newest_begun: Option<SessionId>,
-    /// The leases that this process has lost.
+    /// The number of leases that this process has lost, by reason.
     losses: LeaseLosses,
     /// Whether the lease was renewed since the last beat.
     was_renewed: bool,
@@ -129,7 +131,7 @@ struct HeldSession {
     outbox: Outbox,
     /// The deliveries to the workers of this node, and their results.
     mail: SessionMail,
-    /// The kept runs of older sessions, until the leader confirms that they now belong to this session.
+    /// The surviving runs of older sessions, until the leader confirms that they now belong to this session.
     adoption: Option<Adoption>,
     /// The newest desired state. It is stored only during an adoption, after which the runner acts on it again.
     newest: Option<Desired>,
@@ -137,7 +139,7 @@ struct HeldSession {
     /// the lease ended first, the cluster would assume that the run never started, and would replace it.
     is_known: bool,
     leader: Option<NodeName>,
-    /// When the last answer that renewed the lease has arrived.
+    /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
     /// If no answer arrives for this long, the leader may have changed.
     patience: Duration,
@@ -186,14 +188,15 @@ pub struct Feeds {
     pub heard: mpsc::Receiver<Heard>,
     /// The events of children and of the guard.
     pub children: mpsc::Receiver<ChildEvent>,
-    /// Cancelled as soon as the node is asked to shut down. `stop` follows once leadership has moved away.
+    /// This token is cancelled as soon as the node is asked to shut down. `stop` follows once the node has handed over
+    /// its leadership.
     pub stop_requested: CancellationToken,
-    /// Cancelled when the runner must begin to stop its children.
+    /// This token is cancelled when the runner must begin to stop its children.
     pub stop: CancellationToken,
 }
 
 impl<P: Processes> Runner<P> {
-    /// Creates a runner and its handle. `dice` returns random numbers, which serve as the nonces of requests.
+    /// Creates a runner and its handle. `random` returns random numbers, which serve as the nonces of session requests.
     pub fn new(
         facts: Facts,
         pace: LeaseTimes,
@@ -230,10 +233,8 @@ impl<P: Processes> Runner<P> {
         (runner, handle)
     }
 
-    /// Runs until the shutdown is complete, or until the guard is lost.
-    ///
-    /// # Errors
-    /// [`RunnerError`]. The node must then exit, because nothing could fence its children.
+    /// Runs until the shutdown is complete, or until the guard is lost. After an error the node must exit, because
+    /// nothing could fence its children.
     pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
         let LeaseTimes { beat, lease } = self.pace;
         self.processes.order(ChildOrder::TellGuard(ToGuard::Pace { lease, beat }));
@@ -253,18 +254,19 @@ impl<P: Processes> Runner<P> {
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
                 () = tokio::time::sleep_until(wake) => RunnerInput::Time,
             };
-            // A message from the guard is read first, so that the guard is not taken for silent.
+            // Handle a message from the guard before the check below, so that a guard that has just answered does not
+            // count as hung.
             if let RunnerInput::Child(Some(event)) = &input {
                 self.hear_guard(event);
             }
-            // Guard and lease are checked before any action. A process that was paused resumes here, and its session
-            // may be over.
+            // Check the guard and the lease before any action. If this process was paused, it resumes here, and its
+            // session may be over.
             if let Some(silence) = self.silence(&input) {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
             self.end_lease();
-            // The signal that stops the node may have ended this child too. The cluster must hear of the shutdown
-            // first.
+            // The signal that stops the node may have ended this child too. The cluster must learn of the shutdown
+            // before the exit.
             let is_exit = matches!(input, RunnerInput::Child(Some(ChildEvent::Exited { .. })));
             if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
                 self.leave();
@@ -312,7 +314,7 @@ impl<P: Processes> Runner<P> {
         matches!(&self.state, SessionState::Held(session) if session.id == id)
     }
 
-    /// The runs of the current session, or the kept runs if there is no session.
+    /// The runs of the current session, or the surviving runs if there is no session.
     fn runs(&mut self) -> &mut SessionRuns {
         match &mut self.state {
             SessionState::Held(session) => &mut session.runs,

@@ -22,16 +22,17 @@ use tokio::net::unix::pipe::Sender;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request waits at most this long for the task.
+/// The longest time that a client's request waits for the task.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// The task is slowed down if so much of its output waits.
+/// The task is slowed down if this many bytes of its output are queued.
 const QUEUED_BYTES: usize = 2 * CHUNK_BYTES;
-/// After the end of the task, the queue also takes what is left in its two pipes. A pipe can be enlarged to 1 MiB.
+/// The size limit of the queue after the task has ended. The queue then also takes the rest of the two pipes, each of
+/// which can be enlarged to 1 MiB.
 const LAST_BYTES: usize = QUEUED_BYTES + (3 << 20);
-/// What a piece takes in memory beside its bytes.
+/// The memory that a piece of output takes in addition to its bytes.
 const PIECE_OVERHEAD: usize = 64;
 
-/// The streams of the attached tasks on this node. Clones share them.
+/// A shared list of the streams of the attached tasks on this node. Clones refer to the same list.
 #[derive(Debug, Clone, Default)]
 pub struct TaskBoard(Arc<Mutex<BTreeMap<Incarnation, Arc<TaskStreams>>>>);
 
@@ -40,7 +41,7 @@ struct TaskStreams {
     path: Path,
     output: watch::Sender<OutputQueue>,
     input: tokio::sync::Mutex<InputPipe>,
-    /// Each request of a client shows that it is still there.
+    /// Is notified at each request, which shows that the client is still there.
     asked: Notify,
 }
 
@@ -51,7 +52,7 @@ struct OutputQueue {
     pieces: VecDeque<OutputPiece>,
     bytes: usize,
     has_run_ended: bool,
-    /// Set when no further piece will come. It says whether both pipes were read to their end.
+    /// `None` while more output may come. Afterwards it says whether both pipes were read to their end.
     is_complete: Option<bool>,
 }
 
@@ -61,16 +62,13 @@ struct InputPipe {
     taken: u64,
 }
 
-/// The way into the queue of one task. Clones share it.
+/// A handle that adds output to the queue of one task. Clones refer to the same queue.
 #[derive(Debug, Clone)]
 pub struct AttachedOutput(Arc<TaskStreams>);
 
 impl TaskBoard {
-    /// Makes the streams of a run, and returns its standard input with them. After the output has ended, they stay until
-    /// no client has asked for `patience`.
-    ///
-    /// # Errors
-    /// The process has no descriptors left.
+    /// Creates the streams of a run, and returns its output handle and its standard input. After the output has ended,
+    /// the streams stay until no client has sent a request for `patience`.
     pub fn open(&self, path: &Path, run: Incarnation, patience: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
         let (stdin, pipe) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
         let input = InputPipe { pipe: Some(Sender::from_owned_fd(pipe)?), taken: 0 }.into();
@@ -139,7 +137,7 @@ impl TaskStreams {
         let end = Instant::now() + ANSWER_WITHIN;
         let mut input = self.input.lock().await;
         let InputPipe { pipe, taken } = &mut *input;
-        // A repeated request begins with bytes that the task has already.
+        // A repeated request may begin with bytes that the task has already received, so skip those.
         while let Some(open) = pipe
             && let Some(rest) = taken.checked_sub(at).and_then(|known| bytes.get(usize::try_from(known).ok()?..))
             && !rest.is_empty()
@@ -155,7 +153,7 @@ impl TaskStreams {
 }
 
 impl AttachedOutput {
-    /// Queues bytes of the task as soon as there is room.
+    /// Queues output of the task as soon as the queue has space.
     pub async fn push(&self, is_stderr: bool, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -163,7 +161,7 @@ impl AttachedOutput {
         let may_go_on = |queue: &OutputQueue| queue.bytes < QUEUED_BYTES || queue.has_run_ended;
         _ = self.0.output.subscribe().wait_for(may_go_on).await;
         self.0.output.send_modify(|queue| {
-            // Only a process outside the run can write so much after its end.
+            // Only a process outside the run can write this much after the run has ended.
             if queue.bytes >= LAST_BYTES {
                 queue.is_complete = Some(false);
             }
@@ -175,7 +173,8 @@ impl AttachedOutput {
         });
     }
 
-    /// Says that the processes of the run are gone, so that their last bytes no longer wait for the client.
+    /// Notes that the processes of the run are gone, so that their last output is queued without waiting for the
+    /// client.
     pub fn note_end_of_run(&self) {
         self.0.output.send_modify(|queue| queue.has_run_ended = true);
     }

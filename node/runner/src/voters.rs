@@ -1,22 +1,25 @@
-//! The streams to the voters: one task for each voter, that connects, says what the runner says, and hands back what it hears.
+//! The streams to the voters. Each voter has one task, which connects, sends the runner's messages and passes on the
+//! voter's messages.
 //!
 //! ```text
-//!   say ──► [beats]            ══ Lease ═══╗
-//!       ──► [asks, observations] ══ Session ═╬══ a connection to each voter ──► heard
-//!       ──► [what is held]     ══ Mail ════╝
+//!   runner ──► [beats]                  ══ Lease ═══╗
+//!          ──► [requests, observations] ══ Session ═╬══ a connection to each voter ──► events for the runner
+//!          ──► [newest delivery]        ══ Mail ════╝
 //! ```
 //!
-//! Each stream has its own queue, and is read and written side by side: neither a flood of words from the leader, nor one that
-//! it does not take, holds up a beat. One of words or messages that ends alone, as one does that takes nothing for too long, is
-//! made again alone: the lease does not suffer from it. The end of the stream of beats takes the others with it.
+//! Each stream has its own queue, and is read and written concurrently. So a beat is delayed neither by a flood of
+//! messages from the leader nor by messages that the leader does not read. If the session stream or the mail stream
+//! ends, for example after a timeout, only that stream is opened again, and the lease is not affected. If the lease
+//! stream ends, the other two end with it.
 //!
-//! Who the voters are stands in the directory: a new one gets a stream, one that was taken out loses its own. Learners get one
-//! too, so that a thousand runners have come to a voter before its vote counts; and they come one after the other, since as
-//! many handshakes at once would keep it from everything else.
+//! The directory lists the voters. A new voter gets streams, and a removed voter loses them. Learners get streams too,
+//! so that a thousand runners are already connected when a learner becomes a voter. The runners connect at random
+//! times, because so many handshakes at once would overload the learner.
 //!
 //! If the link to a voter is broken, all three streams take a detour through another voter until it works again.
 //!
-//! Words may be lost here (no connection, no room): the runner says everything again until it is confirmed.
+//! This module drops messages if it has no connection or a queue is full. The runner repeats each message until it is
+//! confirmed.
 
 pub mod assignments;
 mod routes;
@@ -46,52 +49,57 @@ use tokio_util::sync::CancellationToken;
 use self::assignments::{Assignments, share_specs};
 use self::routes::Route;
 
-/// Observations that may wait for one voter.
+/// The most observations that may wait for one voter.
 const MESSAGES_WAITING: usize = 4_096;
-/// Beats, or words of what is held, that may wait for one voter: the next one says the same.
+/// The most beats, or `Holds` messages, that may wait for one voter. Few are enough, because the next one replaces a
+/// lost one.
 const BEATS_WAITING: usize = 8;
-/// Words of all voters that may wait for the runner.
+/// The most messages from all voters that may wait for the runner.
 const HEARD_WAITING: usize = 1_024;
-/// A larger word is decoded on another thread, because beats would wait for it.
+/// A message with more bytes than this is decoded on another thread, because it would delay the beats.
 const READ_IN_PLACE: usize = 32 << 10;
-/// A voter counts as unreachable if its connection has acknowledged nothing during so many beats.
+/// A voter counts as unreachable if its connection has acknowledged no packet during this many beats.
 const UNREACHABLE_AFTER: u32 = 2;
-/// The pause before a voter is dialled again whose stream stood: it was just restarted, or is about to be.
+/// The pause before dialling a voter again after a working connection has ended. The voter has probably just restarted,
+/// or is about to.
 const REDIAL: Duration = Duration::from_millis(100);
-/// The longest pause after tries in vain, each twice as long as the one before. Below half a lease of a LAN.
+/// The longest pause between failed dials. The pause doubles after each failure, and stays below half of the lease for
+/// a LAN.
 const LONGEST_REDIAL: Duration = Duration::from_millis(800);
 
-/// A voter that cannot be reached is usually dead. So only one in so many failed dials is followed by a search for a detour.
+/// Only one in this many failed dials is followed by a search for a detour, because an unreachable voter is usually
+/// dead.
 const DETOUR_EVERY: u32 = 4;
 
 /// The node warns once if it cannot connect to a voter for this long. A restart of the voter usually takes less.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// Something from a voter.
+/// An event from the streams to a voter.
 #[derive(Debug)]
 pub enum Heard {
-    /// The stream stands: everything unconfirmed is to be said again.
+    /// A stream to the voter has opened, so the runner must send all unconfirmed messages again.
     Connected(NodeName),
-    /// A word of the leader.
+    /// A message from the voter.
     Message(NodeName, LeaderWord),
-    /// What should run has changed. The whole new state comes along, in case the runner has not acted on the one before.
+    /// The desired state has changed. The event also carries the whole new state, in case the runner has not acted on
+    /// the previous one.
     Changed(NodeName, DesiredChanges, Assignments),
 }
 
 type Ways = BTreeMap<NodeName, Way>;
 type Stream = (FrameWriter, FrameReader);
 
-/// The way to a voter.
+/// The sending ends of the queues to one voter.
 #[derive(Debug, Clone)]
 struct Way {
     lease: mpsc::Sender<RunnerWord>,
     session: mpsc::Sender<RunnerWord>,
     mail: mpsc::Sender<RunnerWord>,
-    /// Beats for this voter since its connection was last seen to acknowledge a packet.
+    /// The number of beats for this voter since its connection last acknowledged a packet.
     unacknowledged: Arc<AtomicU32>,
 }
 
-/// What is said on the way to a voter.
+/// The receiving ends of the queues to one voter.
 struct VoterQueues {
     lease: mpsc::Receiver<RunnerWord>,
     session: mpsc::Receiver<RunnerWord>,
@@ -127,7 +135,7 @@ impl Way {
 }
 
 impl VoterQueues {
-    /// What was said to nobody is said again.
+    /// Drops the messages that were queued without a connection. The runner sends them again.
     fn forget(&mut self) {
         for messages in [&mut self.lease, &mut self.session, &mut self.mail] {
             while messages.try_recv().is_ok() {}
@@ -135,7 +143,7 @@ impl VoterQueues {
     }
 }
 
-/// The ways to the voters.
+/// Sends the runner's messages to the voters.
 #[derive(Debug)]
 pub struct Voters {
     ways: watch::Receiver<Ways>,
@@ -144,7 +152,7 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// Ways over these channels, one for all streams of a voter, for tests. Those of a node come from [`connect`].
+    /// Creates a value for tests, in which one channel stands for all streams of a voter. A real node uses [`connect`].
     #[cfg(test)]
     pub fn new(ways: BTreeMap<NodeName, mpsc::Sender<RunnerWord>>) -> Self {
         let way = |messages: mpsc::Sender<RunnerWord>| Way {
@@ -157,24 +165,24 @@ impl Voters {
         Self { ways: watch::channel(ways).1, directory: None, window: None }
     }
 
-    /// Asks the leader to hold messages back while this node has so many bytes of unsettled ones.
+    /// Asks the leader to hold back deliveries while this node has this many bytes of unsettled messages.
     pub fn with_window(self, bytes: u64) -> Self {
         Self { window: Some(bytes), ..self }
     }
 
-    /// Says a word to every voter.
+    /// Sends a message to every voter.
     pub fn say(&self, message: &RunnerWord) {
         self.ways.borrow().values().for_each(|way| way.say(message, self.window));
     }
 
-    /// Says a word to one voter.
+    /// Sends a message to one voter.
     pub fn say_to(&self, voter: &NodeName, message: &RunnerWord) {
         if let Some(way) = self.ways.borrow().get(voter) {
             way.say(message, self.window);
         }
     }
 
-    /// The voters for whom no observation waits here: what was said to them is on its way, or lost.
+    /// The voters whose session queue is empty. All earlier observations for them were either sent or dropped.
     pub fn idle(&self) -> Vec<NodeName> {
         let ways = self.ways.borrow();
         let idle = ways.iter().filter(|(_, way)| way.session.capacity() == way.session.max_capacity());
@@ -195,14 +203,14 @@ impl Voters {
         (voters, all)
     }
 
-    /// Takes the leader's word for where the services run.
+    /// Stores the routes of the services, which the leader has sent.
     pub fn learn_routes(&self, routes: Arc<RoutingTable>) {
         if let Some(directory) = &self.directory {
             directory.learn_routes(routes);
         }
     }
 
-    /// Takes the leader's word for who the voters are.
+    /// Stores the list of voters and learners, which the leader has sent.
     pub fn learn(&self, members: Members) {
         if let Some(directory) = &self.directory {
             directory.learn(members);
@@ -210,16 +218,17 @@ impl Voters {
     }
 }
 
-/// The voter in the same process. Beats reach it without the network, which spares an idle leader a fifth of its packets.
+/// The voter in the same process as the runner. Beats reach it without the network, which saves an idle leader a fifth
+/// of its packets.
 #[derive(Clone)]
 pub struct OwnVoter {
     /// The name of this node.
     pub name: NodeName,
-    /// Hands it a beat, and the channel for the answer.
+    /// Passes a beat to the voter, together with the channel for the answer.
     pub beat: Arc<dyn Fn(RunnerWord, mpsc::Sender<LeaderWord>) + Send + Sync>,
 }
 
-/// Keeps a stream to each voter of the directory until `stop`.
+/// Maintains streams to each voter in the directory until `stop` is cancelled.
 pub fn connect(
     own: Option<OwnVoter>,
     build: &Build,
@@ -251,7 +260,7 @@ pub fn connect(
     (Voters { ways: known, directory: Some(directory.clone()), window: None }, hearing, tasks)
 }
 
-/// The streams that there are. Dropped, all of them end.
+/// Owns the task of each voter. Dropping this value ends all streams.
 struct Links {
     own: Option<OwnVoter>,
     build: Build,
@@ -278,7 +287,8 @@ impl Links {
         }
     }
 
-    /// Begins the streams that are missing, each at a time within `spread`. Those that are too many end with the way to them.
+    /// Starts a task for each new voter, at a random time within `spread`. The task of a removed voter ends because its
+    /// queues close.
     fn follow(&mut self, voters: &BTreeMap<NodeName, String>, spread: Duration) {
         if self.addresses == *voters {
             return;
@@ -319,7 +329,7 @@ impl Links {
 }
 
 struct VoterLink {
-    /// Set if this voter is in the same process.
+    /// The local voter, if this voter is in the same process.
     own: Option<OwnVoter>,
     build: Build,
     peers: Peers,
@@ -337,7 +347,7 @@ struct VoterLink {
 }
 
 impl VoterLink {
-    /// Until nobody has a way to it any more.
+    /// Connects to the voter, and reconnects after failures, until its queues are closed.
     async fn run(self, mut said: VoterQueues) {
         let mut pause = REDIAL;
         let (mut failing_since, mut warned) = (None, false);
@@ -377,7 +387,7 @@ impl VoterLink {
         }
     }
 
-    /// Carries the streams, and moves them whenever another route is better.
+    /// Runs the streams, and moves them to another route whenever that is better.
     async fn on_best_route(&self, mut route: Route, mut lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
         loop {
             (route, lease) = tokio::select! {
@@ -389,7 +399,8 @@ impl VoterLink {
         }
     }
 
-    /// Carries words both ways until the stream of beats ends, or another one cannot be made again.
+    /// Sends and receives messages until the lease stream ends, or until one of the other streams cannot be opened
+    /// again.
     async fn streams(&self, route: &Route, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
         let note_reach = self.watch_beats(self.first_hop(route).await?);
         let _in_use = match route {
@@ -403,7 +414,8 @@ impl VoterLink {
                 None => self.carry(lease, &mut said.lease, note_reach).await,
             }
         };
-        // On a detour these streams may need a handshake, and the lease cannot wait for that.
+        // The other streams open concurrently with the beats. On a detour they may need a handshake, and the lease
+        // cannot wait for that.
         let others = async {
             let (session, mail) =
                 tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
@@ -421,7 +433,8 @@ impl VoterLink {
         }
     }
 
-    /// Takes the place of the stream of beats. It ends with the other streams, so a runner that gets no orders keeps no lease.
+    /// Passes beats to the voter in this process, in place of the lease stream. This ends together with the other
+    /// streams, so a runner that cannot receive desired states cannot renew its lease either.
     async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
         let (answer, mut answers) = mpsc::channel(BEATS_WAITING);
         loop {
@@ -437,7 +450,8 @@ impl VoterLink {
         }
     }
 
-    /// Carries words over one stream, and over another one where it ends, until there is none.
+    /// Sends and receives messages on one stream, and opens a new stream whenever it ends. Returns if that fails or the
+    /// queue is closed.
     async fn keep(
         &self,
         route: &Route,
@@ -459,7 +473,7 @@ impl VoterLink {
         }
     }
 
-    /// Reads and writes one stream side by side: if both sides could only do one at a time, each might wait for ever for the
+    /// Reads and writes one stream concurrently. If both ends did only one at a time, each could wait forever for the
     /// other to read.
     async fn carry(
         &self,
@@ -531,7 +545,7 @@ fn decode(body: &[u8]) -> Result<LeaderWord, CodecError> {
     Ok(message)
 }
 
-/// A time up to this one.
+/// A random duration between zero and `most`.
 fn at_random(most: Duration) -> Duration {
     most.mul_f64(rand::rng().random())
 }

@@ -5,8 +5,9 @@
 //!             ◄─ ready, settled, kill, stop sent, closed ──┘
 //! ```
 //!
-//! The state decides. The task reads and writes many lines at a time, and never waits for the worker. A worker may have
-//! to wait for the task: while too many results are unconfirmed, the task reads nothing and the worker's timeouts pause.
+//! `WorkerState` makes the decisions. The task reads and writes many lines at a time, and never waits for the worker.
+//! The worker may have to wait for the task. While too many results are unconfirmed, the task reads nothing and the
+//! worker's timeouts pause.
 
 pub mod socket;
 pub mod state;
@@ -30,12 +31,12 @@ use self::socket::WorkerSocket;
 use self::state::{Outputs, WorkerLimits, WorkerState};
 use crate::messages::{Reporter, RunReport};
 
-/// Bytes that are read at once.
+/// The most bytes in one read.
 const READ_BYTES: usize = 32 << 10;
-/// Reads before anything else has its turn: more than a socket holds.
+/// The most reads before the task handles other events. Together they read more than a socket can buffer.
 const READS_AT_ONCE: usize = 32;
-/// What was written before the tree of a run was gone is read within this. Only a process outside the tree that was given the
-/// socket can hold it open longer.
+/// The time limit for reading the worker's last lines after its processes are gone. Only a process outside the run that
+/// was given the socket can hold it open longer.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 
 enum WorkerOrder {
@@ -53,7 +54,8 @@ pub struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// Waits for the worker on a socket. While it is `held_up` the worker is not read, unless it stops.
+    /// Starts the task that waits for the worker on a socket. While `held_up` is true, the task does not read from the
+    /// worker, unless the worker is stopping.
     pub fn open(
         socket: WorkerSocket,
         limits: WorkerLimits,
@@ -63,7 +65,7 @@ impl WorkerHandle {
         held_up: watch::Receiver<bool>,
         handling: Handling,
     ) -> Self {
-        // As many as the cluster has handed out, which it bounds.
+        // The cluster limits the number of deliveries, so this channel needs no bound.
         let (orders, received) = mpsc::unbounded_channel();
         let state = WorkerState::new(limits);
         let connection = SocketState::Awaited(socket);
@@ -73,32 +75,32 @@ impl WorkerHandle {
         Self { orders }
     }
 
-    /// The spec of the run says something else from now on.
+    /// Applies the limits of a changed spec.
     pub fn change(&self, limits: WorkerLimits) {
         self.order(WorkerOrder::Limits(limits));
     }
 
-    /// The process has begun.
+    /// Notes that the worker's process has started.
     pub fn begun(&self) {
         self.order(WorkerOrder::Begun);
     }
 
-    /// Messages for the worker.
+    /// Queues messages for the worker.
     pub fn deliver(&self, deliveries: Vec<Hand>) {
         self.order(WorkerOrder::Deliver(deliveries));
     }
 
-    /// The worker is to stop. [`RunReport::StopSent`] follows, with this grace.
+    /// Asks the worker to stop. [`RunReport::StopSent`] follows, with this limit for the grace period.
     pub fn stop(&self, most: Option<Duration>) {
         self.order(WorkerOrder::Stop(most));
     }
 
-    /// The whole tree of the run is gone. [`RunReport::Closed`] follows.
+    /// Notes that all processes of the run are gone. [`RunReport::Closed`] follows.
     pub fn ended(&self) {
         self.order(WorkerOrder::Ended);
     }
 
-    /// The task ends only by [`WorkerOrder::Ended`] or without this handle.
+    /// Sends an order to the task. That fails only after [`WorkerOrder::Ended`], when orders no longer matter.
     fn order(&self, order: WorkerOrder) {
         _ = self.orders.send(order);
     }
@@ -107,7 +109,7 @@ impl WorkerHandle {
 enum SocketState {
     Awaited(WorkerSocket),
     Open(UnixStream),
-    /// The worker says nothing any more.
+    /// The connection has ended.
     Closed,
 }
 
@@ -119,7 +121,7 @@ struct WorkerTask {
     held_up: watch::Receiver<bool>,
     connection: SocketState,
     lines: Lines,
-    /// Lines that are on their way, from `written` on.
+    /// The lines that are being written to the worker. The first `written` bytes were sent already.
     out: Vec<u8>,
     written: usize,
 }
@@ -168,14 +170,15 @@ impl WorkerTask {
                     self.report(RunReport::StopSent(most));
                 }
                 Wakeup::Order(Some(WorkerOrder::Ended)) => return self.end().await,
-                // What was said in time counts, also where this process was held up meanwhile.
+                // Read before checking the timeouts. A line that the worker sent in time must count, even if the node
+                // was paused.
                 Wakeup::Time => {
                     self.read();
                     let mut outputs = Outputs::default();
                     self.state.judge(Instant::now(), &mut outputs);
                     self.report_all(outputs);
                 }
-                // One connection a run: the socket goes with the wait for it.
+                // A run has only one connection, so replacing the state also removes the listening socket.
                 Wakeup::Connected(Ok(stream)) => self.connection = SocketState::Open(stream),
                 Wakeup::Connected(Err(error)) => {
                     tracing::warn!(incarnation = %self.incarnation, %error, "cannot accept the connection of a worker");
@@ -187,7 +190,7 @@ impl WorkerTask {
         }
     }
 
-    /// Reads what is there.
+    /// Reads the lines that are waiting, without blocking.
     fn read(&mut self) {
         let mut bytes = Vec::with_capacity(READ_BYTES);
         for _ in 0..READS_AT_ONCE {
@@ -211,7 +214,7 @@ impl WorkerTask {
         self.report_all(outputs);
     }
 
-    /// Writes what the worker takes.
+    /// Writes as many lines as the socket accepts, without blocking.
     fn write(&mut self) {
         let SocketState::Open(stream) = &self.connection else { return };
         loop {
@@ -230,7 +233,7 @@ impl WorkerTask {
             match stream.try_write(&self.out[self.written..]) {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // It hears nothing any more; what it has said is still read, to its end.
+                // The worker no longer reads. The lines that it has sent are still read to their end.
                 Err(_) => {
                     self.state.closed(Instant::now());
                     self.out.clear();
@@ -248,7 +251,7 @@ impl WorkerTask {
         self.state.closed(Instant::now());
     }
 
-    /// Reads what the worker said before it was gone, and ends.
+    /// Reads the worker's last lines after its processes are gone, and reports its unsettled deliveries.
     async fn end(mut self) {
         let rest = timeout(DRAIN_LIMIT, async {
             while matches!(self.connection, SocketState::Open(_)) {
@@ -278,7 +281,7 @@ impl WorkerTask {
         }
     }
 
-    /// Nobody hears it where the node leaves.
+    /// Sends a report to the table of runs. The report is dropped if the node is shutting down.
     fn report(&self, word: RunReport) {
         _ = self.report.send((self.incarnation, word));
     }
@@ -291,7 +294,7 @@ async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
     }
 }
 
-/// Returns when something can be read or written, where that is wanted.
+/// Waits until the socket is readable or writable, as far as the flags ask for that.
 async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
     let SocketState::Open(stream) = connection else { return std::future::pending().await };
     let interest = match (wants_words, wants_room) {

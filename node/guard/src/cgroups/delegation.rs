@@ -1,4 +1,4 @@
-//! Finds out whether the node's cgroup is the node's to manage. Nothing here writes.
+//! Finds out whether the node may manage its own cgroup. This module writes nothing.
 //!
 //! Write permission is not enough: root may write everywhere, and the cgroup of a terminal belongs to its user.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
@@ -16,7 +16,7 @@ use crate::procfs::Stat;
 /// The cgroup below which the node may create others, or the reason why there is none.
 pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
     let top = own_cgroup().ok_or("its machine does not use cgroup v2")?;
-    // The real root has no such file, so this is the root of a cgroup namespace.
+    // The real root cgroup has no `cgroup.type`. If the file exists, the node is at the root of a cgroup namespace.
     let is_container = top == Path::new(MOUNT) && top.join("cgroup.type").exists();
     if !is_container && !is_delegated(&top) {
         return Err("its cgroup is not delegated: run it in a systemd unit with Delegate=yes".into());
@@ -24,7 +24,7 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
     if access(top.join("cgroup.subtree_control"), Access::WRITE_OK).is_err() {
         return Err(format!("its cgroup is read-only: allow it to write to {}", top.display()));
     }
-    // The init of a container and `docker exec` have no parent inside of it.
+    // A process without a parent is the container's init or comes from `docker exec`. The node tolerates both.
     let is_foreign = |process: &Stat| !(is_of_pando(process) || (is_container && process.parent.is_none()));
     match members(&top).into_iter().filter_map(stat).find(is_foreign) {
         Some(other) => {
@@ -45,7 +45,8 @@ pub(super) fn own_cgroup() -> Option<PathBuf> {
     own.join("cgroup.controllers").exists().then_some(own)
 }
 
-/// systemd marks a delegated cgroup. Older versions, and administrators, only change its owner.
+/// Whether the cgroup is delegated to the node. systemd marks such a cgroup with an extended attribute. Older versions
+/// of systemd, and administrators, only change its owner.
 fn is_delegated(cgroup: &Path) -> bool {
     let is_marked = |name: &str| {
         let mut value = [0; 1];

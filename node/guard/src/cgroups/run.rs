@@ -24,7 +24,7 @@ impl RunCgroup {
         if let Some(bytes) = limits.memory {
             self.set("memory.max", bytes)?;
             self.set("memory.oom.group", 1)?;
-            // The file is missing if the kernel does not count swap.
+            // The file is missing if the kernel does not account for swap.
             _ = self.set("memory.swap.max", 0);
         }
         if let Some(millicores) = limits.millicores {
@@ -39,8 +39,9 @@ impl RunCgroup {
         File::options().write(true).open(self.0.join("cgroup.procs"))
     }
 
-    /// Moves this process into a leaf, and returns the path of a second leaf as runc wants it. A cgroup with
-    /// processes cannot have another below it. The limits of the run cover both.
+    /// Moves this process into one leaf of the run's cgroup, and returns the path of a second leaf for the container,
+    /// in the form that runc expects. A cgroup that contains processes cannot have child cgroups with controllers. The
+    /// limits of the run cover both leaves.
     pub(crate) fn make_room_for_container(&self) -> io::Result<PathBuf> {
         let leaf = self.0.join("runc");
         fs::create_dir(&leaf)?;
@@ -49,36 +50,38 @@ impl RunCgroup {
         Ok(Path::new("/").join(below_root).join("container"))
     }
 
-    /// Whether the kernel has killed a process in it for lack of memory, at whichever limit.
+    /// Whether the kernel has killed a process in this cgroup for lack of memory. The exceeded limit may be that of an
+    /// outer cgroup.
     pub(crate) fn had_oom_kill(&self) -> bool {
         self.counter("memory.events", "oom_kill") > Some(0)
     }
 
-    /// Which of its own limits the run has run into.
+    /// The limit of the run that its processes have reached, if any.
     pub(crate) fn reached(&self, limits: ResourceLimits) -> Option<ReachedLimit> {
         let memory = limits.memory.filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
         let processes = limits.processes.filter(|_| self.counter("pids.events", "max") > Some(0));
         memory.map(ReachedLimit::Memory).or(processes.map(ReachedLimit::Processes))
     }
 
-    /// The bytes of memory without idle page cache, and the CPU time.
+    /// The memory in bytes, without inactive page cache, and the CPU time.
     pub fn usage(&self) -> Option<(u64, Duration)> {
         let current: u64 = fs::read_to_string(self.0.join("memory.current")).ok()?.trim().parse().ok()?;
         let memory = current.saturating_sub(self.counter("memory.stat", "inactive_file")?);
         Some((memory, Duration::from_micros(self.counter("cpu.stat", "usage_usec")?)))
     }
 
-    /// The processes in and below it.
+    /// The processes in this cgroup and in its descendants.
     pub fn processes(&self) -> Vec<Pid> {
         members(&self.0).into_iter().chain(self.below().flat_map(|below| below.processes())).collect()
     }
 
-    /// Sends SIGKILL to all processes in and below it.
+    /// Sends SIGKILL to all processes in this cgroup and in its descendants.
     pub fn kill(&self) {
         if self.set("cgroup.kill", 1).is_ok() {
             return;
         }
-        // Linux before 5.14. Each process is pinned before the second look, so that a reused id cannot be hit.
+        // Linux before 5.14 has no `cgroup.kill`. Open a pidfd for each process and then list the processes again, so
+        // that the signal cannot hit a process that reuses an id.
         let pin = |pid| Some((pid, pidfd_open(pid, PidfdFlags::empty()).ok()?));
         let pinned: Vec<_> = self.processes().into_iter().filter_map(pin).collect();
         let inside = self.processes();
@@ -87,7 +90,8 @@ impl RunCgroup {
         }
     }
 
-    /// Removes the cgroup and returns true if no process is left in it. Otherwise it kills them, without waiting.
+    /// Removes the cgroup and returns true if it has no processes. Otherwise this kills the processes and returns
+    /// false, without waiting for them.
     pub(crate) fn try_remove(&self) -> bool {
         if self.counter("cgroup.events", "populated") == Some(1) {
             self.kill();

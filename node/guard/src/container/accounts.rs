@@ -15,7 +15,8 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// `default` is the user that the image names. The keys of the spec win.
+    /// Looks up the account in the image at `root`. `default` is the user that the image names. The user and the group
+    /// of the spec take precedence.
     pub fn look_up(root: &Path, RunAs { user, group }: &RunAs, default: &str) -> Result<Self, String> {
         let (default_user, default_group) = default.split_once(':').unwrap_or((default, ""));
         let default_group = Some(default_group).filter(|name| user.is_none() && !name.is_empty());
@@ -46,7 +47,7 @@ fn find<'f>(file: &'f str, name: &str) -> Option<Vec<&'f str>> {
     rows(file).find(|fields| fields[0] == name || fields.get(2) == Some(&name))
 }
 
-/// An image without any accounts still has root.
+/// The numeric id of a user or group. The name `root` is 0 even in an image without accounts.
 fn id_of(name: &str, row: Option<&[&str]>) -> Option<u32> {
     name.parse().ok().or_else(|| row?.get(2)?.parse().ok()).or((name == "root").then_some(0))
 }

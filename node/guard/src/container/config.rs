@@ -10,7 +10,8 @@ use super::accounts::Account;
 use super::{ContainerPlan, INSIDE, ImageSettings};
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// What root may do in a container. Images use these to own their files and to change to their user.
+/// The capabilities of root in a container. Images need them to change the owner of their files and to switch to their
+/// user.
 const CAPABILITIES: [&str; 10] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -24,7 +25,7 @@ const CAPABILITIES: [&str; 10] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// The main process or a probe. The variables of the child win over those of the image.
+/// Describes the main process or a probe. The variables of the child override those of the image.
 pub(super) fn process(
     plan: &ContainerPlan,
     image: &ImageSettings,
@@ -60,7 +61,7 @@ pub(super) fn process(
     }))
 }
 
-/// The whole container. It shares the network of its node.
+/// Describes the whole container. It shares the network of its node.
 pub(super) fn container(
     plan: &ContainerPlan,
     process: Value,
@@ -84,7 +85,7 @@ pub(super) fn container(
     mounts.extend(of_network.map(|file| bind(file, file, true)));
     mounts.push(bind(&plan.work.join(&plan.own_folder), OWN_FOLDER_IN_CONTAINER.as_ref(), false));
     mounts.extend(plan.worker_socket.iter().map(|socket| bind(socket, socket, false)));
-    // A mount must follow the one in which it lies.
+    // A mount must come after the mount that contains its target, so shorter paths go first.
     let mut chosen: Vec<&Mount> = plan.mounts.iter().collect();
     chosen.sort_by_key(|mount| Path::new(&mount.to).components().count());
     for Mount { from, to, read_only, .. } in chosen {
@@ -100,7 +101,8 @@ pub(super) fn container(
         "linux": {
             "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind }))),
             "cgroupsPath": cgroup.unwrap_or("".as_ref()),
-            // The cgroup of the run enforces these. The container sees only its own cgroup, so that repeats them.
+            // The cgroup of the run enforces these limits. The container sees only its own nested cgroup, so that
+            // cgroup repeats them.
             "resources": {
                 "memory": plan.limits.memory.map(|bytes| json!({ "limit": bytes })),
                 "cpu": plan.limits.millicores.map(|milli| json!({ "quota": u64::from(milli) * 100, "period": 100_000 })),
@@ -111,7 +113,7 @@ pub(super) fn container(
     }))
 }
 
-/// A read-only mount leaves out the mounts below it, because those would stay writable.
+/// Describes a bind mount. A read-only mount leaves out the mounts below it, because those would stay writable.
 fn bind(from: &Path, to: &Path, read_only: bool) -> Value {
     let options = if read_only { ["bind", "ro"] } else { ["rbind", "rw"] };
     json!({ "destination": to, "type": "bind", "source": from, "options": options })

@@ -26,7 +26,7 @@ pub fn user(name: &str) -> Option<UserEntry> {
             Err(_) => libc::getpwnam_r(text.as_ptr(), entry, buffer, length, found),
         }
     })?;
-    // SAFETY: a text of the entry that is not null is a C string in the buffer, which still exists.
+    // SAFETY: each non-null string pointer of the entry points to a C string in the buffer, which still exists.
     let copy = |text: *mut c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_owned());
     Some(UserEntry { name: copy(entry.pw_name)?, uid: entry.pw_uid, gid: entry.pw_gid, home: copy(entry.pw_dir)? })
 }
@@ -56,7 +56,8 @@ pub fn groups_of(user: &CStr, gid: u32) -> Vec<u32> {
     }
 }
 
-/// Calls a function such as `getpwnam_r` with a growing buffer. The texts of the entry point into that buffer.
+/// Calls a function such as `getpwnam_r` with a growing buffer. The strings of the entry point into the returned
+/// buffer.
 fn look_up<T>(call: impl Fn(*mut T, *mut c_char, usize, *mut *mut T) -> c_int) -> Option<(T, Vec<c_char>)> {
     for length in [4 << 10, 256 << 10, 16 << 20] {
         let (mut entry, mut buffer, mut found) = (MaybeUninit::uninit(), vec![0; length], std::ptr::null_mut());

@@ -1,4 +1,5 @@
-//! Shows the status and the resource usage of the runs to the rest of the node, without a trip to the lease thread.
+//! Shares the status and the resource usage of the runs with the rest of the node, without a request to the lease
+//! thread.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,21 +17,21 @@ use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::task_streams::TaskBoard;
 
-/// The runs that have a process. Clones share them.
+/// A shared list of the runs that have a process. Clones refer to the same list.
 #[derive(Debug, Clone, Default)]
 pub struct RunBoard {
     /// The ports of the runs.
     pub ports: PortBoard,
     /// The input and output of attached tasks.
     pub tasks: TaskBoard,
-    /// The secrets of the runs, which have them before they have a process.
+    /// The secrets of the runs. A run gets its secret before its process starts.
     pub secrets: SecretBoard,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
-    /// Readers take turns, so that many of them share one measurement.
+    /// This lock serializes the readers, so that many of them share one measurement.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// What the board says about one run.
+/// The path, the incarnation and the live status of one run.
 pub type RunFigures = (Path, Incarnation, LiveRun);
 
 #[derive(Debug)]
@@ -42,7 +43,8 @@ pub(super) struct ShownRun {
 }
 
 impl RunBoard {
-    /// The runs at and below a path, or all. Without `with_usage`, runs that have no notify socket are left out.
+    /// The status of the runs at and below a path, or of all runs. Without `with_usage`, runs that have no notify
+    /// socket are left out.
     pub async fn read(&self, below: Option<Path>, with_usage: bool) -> Vec<RunFigures> {
         let runs = self.runs().clone();
         if runs.is_empty() {
@@ -61,7 +63,7 @@ impl RunBoard {
         Pool::Read.blocking(read).await
     }
 
-    /// Whether the main process at `path` is known neither to catch nor to block this signal.
+    /// Whether the main process at `path` is known to have no handler for this signal, and not to block it.
     pub fn lacks_handler(&self, path: &Path, signal: Signal) -> bool {
         let runs = self.runs().clone();
         let Some(run) = runs.values().rfind(|run| run.path == *path) else { return false };
@@ -69,19 +71,19 @@ impl RunBoard {
         ["SigCgt:", "SigBlk:"].into_iter().all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
     }
 
-    /// Shows a run until the returned value is dropped.
+    /// Adds a run to the list until the returned value is dropped.
     pub(super) fn show(&self, incarnation: Incarnation, run: ShownRun) -> BoardEntry {
         self.runs().insert(incarnation, Arc::new(run));
         BoardEntry(self.clone(), incarnation)
     }
 
-    /// The lease thread takes this lock too, so readers only clone the map.
+    /// Locks the map. The lease thread takes this lock too, so readers hold it only to clone the map.
     fn runs(&self) -> MutexGuard<'_, OrdMap<Incarnation, Arc<ShownRun>>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Keeps a run on the board.
+/// Removes a run from the [`RunBoard`] when it is dropped.
 pub struct BoardEntry(RunBoard, Incarnation);
 
 impl Drop for BoardEntry {

@@ -1,5 +1,5 @@
-//! The task behind [`ChildProcesses`](super::ChildProcesses): turns orders into words for the guard, and its words into
-//! events.
+//! The task behind [`ChildProcesses`](super::ChildProcesses). It turns orders into messages for the guard, and the
+//! guard's messages into events.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,7 +23,7 @@ use crate::messages::{ChildEvent, ChildOrder, RunReport};
 use crate::own_folder;
 use crate::worker::socket::SocketFolder;
 
-/// How long a guard may take to come up.
+/// How long the guard may take to start.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
 
 enum DriverInput {
@@ -43,7 +43,7 @@ enum DriverEnd {
     NodeGone,
 }
 
-/// The task.
+/// The state of the task that talks to the guard.
 pub struct ChildDriver {
     link: GuardLink,
     guard: Box<dyn GuardProcess>,
@@ -64,9 +64,6 @@ pub struct ChildDriver {
 
 impl ChildDriver {
     /// Starts the guard and waits until it is up.
-    ///
-    /// # Errors
-    /// See [`ChildrenError`].
     pub async fn launch(
         options: ChildOptions,
         orders: mpsc::UnboundedReceiver<ChildOrder>,
@@ -117,7 +114,7 @@ impl ChildDriver {
         }
     }
 
-    /// Works until the node leaves or the guard is lost.
+    /// Runs until the node shuts down or the guard is lost.
     pub async fn run(mut self) {
         match self.work().await {
             DriverEnd::Goes => {
@@ -128,7 +125,7 @@ impl ChildDriver {
                 }
             }
             DriverEnd::GuardGone => self.lose_guard().await,
-            // The socket closes, and the guard does its duty.
+            // Dropping the driver closes the socket. The guard then kills the children and sends an obituary.
             DriverEnd::NodeGone => {}
         }
     }
@@ -143,7 +140,8 @@ impl ChildDriver {
                 Some(renewal) = self.renewals.recv() => DriverInput::Order(Some(renewal)),
                 word = self.link.receive(&mut buffer) => DriverInput::Guard(word),
                 sent = self.link.send(front) => DriverInput::Sent(sent),
-                // Before orders: what the guard says must not wait for hundreds of starts to be prepared.
+                // Events come before orders, so that the guard's messages do not wait while hundreds of starts are
+                // prepared.
                 permit = self.events.reserve(), if waiting => match (permit, self.table.events.pop_front()) {
                     (Ok(permit), Some(event)) => {
                         permit.send(event);
@@ -169,7 +167,7 @@ impl ChildDriver {
                 return Some(if self.left && !self.killed_guard { DriverEnd::Goes } else { DriverEnd::GuardGone });
             }
             DriverInput::Sent(Ok(())) => self.outbox.sent(),
-            // Its end is noticed where it is read.
+            // The guard is gone. The next read from its socket reports that.
             DriverInput::Sent(Err(_)) => self.outbox.clear(),
             DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
             DriverInput::Order(Some(order)) => {
@@ -179,7 +177,7 @@ impl ChildDriver {
                 }
                 self.obey(order);
             }
-            // The runner has ended, and what still runs gets its grace.
+            // The runner has ended during a shutdown. The remaining runs still get their grace period.
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
@@ -213,7 +211,7 @@ impl ChildDriver {
             ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
             ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
             ChildOrder::Signal(incarnation, signal, reply) => {
-                // Whoever asked may have given up.
+                // The caller may have stopped waiting for the reply.
                 let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
             }
             ChildOrder::Renew(session, kill_at) => {
@@ -227,7 +225,7 @@ impl ChildDriver {
             ChildOrder::TellGuard(word) => self.outbox.say(&word),
             ChildOrder::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
             ChildOrder::KillGuard => {
-                // It does not go by itself, so what it leaves is to be swept.
+                // The guard does not exit cleanly now, so the node must sweep for the processes that it leaves.
                 self.killed_guard = true;
                 self.guard.kill();
             }
@@ -238,7 +236,7 @@ impl ChildDriver {
         }
     }
 
-    /// Sends the reload signal if the new files are there, and otherwise tries again.
+    /// Sends the reload signal if the new files were installed, and otherwise tries the installation again.
     fn finish_reload(&mut self, run: Incarnation, has_files: bool) {
         let Some((path, spec)) = self.table.running(run) else { return };
         match spec.reload_signal.filter(|_| has_files) {
@@ -255,9 +253,9 @@ impl ChildDriver {
         }
         self.table.abandon();
         let nothing_left = self.lock.is_some();
-        // Nobody listens if the node is shutting down already.
+        // The send fails if the node is already shutting down.
         let _ = self.events.send(ChildEvent::GuardLost { nothing_left }).await;
-        // The lock goes with the process: nobody else may run on this data folder before.
+        // Hold the lock until this process exits, so that no other node can use the data folder before that.
         std::mem::forget(self.lock);
     }
 }

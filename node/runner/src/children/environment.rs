@@ -1,12 +1,12 @@
-//! The environment of a child: nothing of the node's own but `PATH`, `HOME`, `LANG` and `TZ`.
+//! Builds the environment of a child. A child inherits only `PATH`, `HOME`, `LANG` and `TZ` from the node.
 //!
 //! | variable | value |
 //! | --- | --- |
-//! | `PATH` `HOME` `LANG` `TZ` | the node's, where set; the folder of the node's own program is appended to `PATH` |
-//! | the spec's `env` | wins over those four |
+//! | `PATH` `HOME` `LANG` `TZ` | the node's values, if set, with the folder of its program appended to `PATH` |
+//! | the spec's `env` | overrides those four |
 //! | `PANDO_PATH` | the child's path: `/shop/web` |
 //! | `PANDO_INCARNATION` | the number of this run: a fencing token that grows from run to run |
-//! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | where, in which tree and under which session (a number) it runs |
+//! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | the node, the tree and the session id of the run |
 //! | `PANDO_PARAM_…` | the parameters of a spawned child |
 //! | `PANDO_SCHEDULED_FOR` | only for a run that the schedule of a job has started |
 //! | `PANDO_MARK` | the mark of the node's data folder, by which leftovers are found |
@@ -15,8 +15,8 @@
 //! | `PANDO_INDEX` | only for a worker of a pool |
 //! | `PORT` | the main port, unless the spec's `env` sets it |
 //! | `PANDO_PORT_HTTP` and so on | each of the spec's `ports` |
-//! | `PANDO_SOCKET` | only where the spec has a `mailbox`: where messages come from |
-//! | `PANDO_NODE_SOCKET` `PANDO_NODE_SECRET` | where it sends and asks, and the secret of this run for that |
+//! | `PANDO_SOCKET` | the socket on which a worker receives messages, if the spec has a `mailbox` |
+//! | `PANDO_NODE_SOCKET` `PANDO_NODE_SECRET` | the socket for sending messages, and this run's secret for it |
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -33,41 +33,42 @@ use pando_protocol::{child, timestamp};
 use super::ports::RunPorts;
 
 const PASSED_ON: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
-/// Where the node itself has no PATH.
+/// The PATH of children if the node itself has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// What all children of a node have in common.
+/// The variables that all children of a node have in common.
 #[derive(Debug, Clone)]
 pub struct BaseEnvironment {
     variables: BTreeMap<OsString, OsString>,
 }
 
-/// What tells one run from another.
+/// The values that distinguish one run from another.
 #[derive(Debug, Clone, Copy)]
 pub struct RunIdentity<'a> {
     /// The child.
     pub path: &'a Path,
     /// The run.
     pub incarnation: Incarnation,
-    /// The session it runs under.
+    /// The session that the run belongs to.
     pub session: SessionId,
 }
 
-/// The sockets of a run, where it has any.
+/// The sockets and ports of a run, each of which is optional.
 #[derive(Clone, Copy, Default)]
 pub struct Sockets<'a> {
-    /// Where it sends messages, and its secret for that.
+    /// The node socket through which the run sends messages, and its secret for that socket.
     pub node: Option<(&'a str, &'a str)>,
-    /// Where it says that it is ready.
+    /// The notify socket on which the run reports its readiness.
     pub notify: Option<&'a str>,
-    /// Where it gets its messages.
+    /// The socket on which a worker receives its messages.
     pub worker: Option<&'a FilePath>,
-    /// Where it should listen.
+    /// The ports on which the run should listen.
     pub ports: Option<&'a RunPorts>,
 }
 
 impl BaseEnvironment {
-    /// Takes over the node's own variables. `programs` is the folder of the node's program, `None` where it is unknown.
+    /// Copies the inherited variables from the node. `programs` is the folder of the node's program, or `None` if that
+    /// is unknown.
     pub fn of_node(node: &NodeName, mark: &str, programs: Option<&FilePath>) -> Self {
         let mut variables: BTreeMap<OsString, OsString> =
             PASSED_ON.iter().filter_map(|name| Some((OsString::from(name), std::env::var_os(name)?))).collect();
@@ -82,15 +83,15 @@ impl BaseEnvironment {
     pub fn of_run(&self, run: RunIdentity<'_>, spec: &ProcessSpec, sockets: Sockets<'_>) -> Vec<Vec<u8>> {
         let mut variables = self.variables.clone();
         if spec.image.is_some() {
-            // An image brings its own.
+            // An image has its own values for these variables.
             PASSED_ON.iter().for_each(|name| _ = variables.remove(OsStr::new(name)));
         }
-        // The reaper sets these.
+        // The reaper sets the variables from files, and `HOME` for another user.
         for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
             variables.remove(OsStr::new(name));
         }
         for (key, value) in &spec.env {
-            // Refused when parsed; here for specs of an older version.
+            // The spec parser refuses such names, but a spec from an older version may still have them.
             if !key.starts_with("PANDO_") {
                 variables.insert(key.into(), value.into());
             }
@@ -115,7 +116,7 @@ impl BaseEnvironment {
         let numbers = [
             ("PANDO_INDEX", run.path.index().filter(|_| spec.parameters().is_none()).map(u128::from)),
             ("PORT", port(None).filter(|_| !sets_port).map(u128::from)),
-            // `WATCHDOG_PID` stays unset, so that any process of the run may answer.
+            // `WATCHDOG_PID` stays unset, so that any process of the run may send `WATCHDOG=1`.
             ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),
         ];
         variables
@@ -137,7 +138,7 @@ impl BaseEnvironment {
     }
 }
 
-/// The variables that a run gets only because its node has them.
+/// The names of the variables that a run only inherits from its node, so that an `env_file` may override them.
 pub fn inherited(spec: &ProcessSpec) -> Vec<String> {
     let is_own = |name: &str| spec.env.contains_key(name) || spec.env_files.contains_key(name);
     PASSED_ON.into_iter().filter(|name| !is_own(name) && !spec.variable_files.is_empty()).map(String::from).collect()

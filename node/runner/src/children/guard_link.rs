@@ -11,23 +11,19 @@ use tokio::net::UnixDatagram;
 /// The node's end of the socket.
 #[derive(Debug)]
 pub struct GuardLink {
-    /// Only watched and named by this type: words with descriptors are sent and received by [`socket`].
+    /// This type only lets tokio watch the descriptor. [`socket`] sends and receives the messages, because they may
+    /// carry descriptors.
     socket: UnixDatagram,
 }
 
 impl GuardLink {
     /// Takes over one end of a [`socket::pair`].
-    ///
-    /// # Errors
-    /// Where the runtime cannot watch it.
     pub fn new(socket: OwnedFd) -> io::Result<Self> {
         Ok(Self { socket: UnixDatagram::from_std(socket.into())? })
     }
 
-    /// The next word; `None` where the guard is gone. May be dropped at any time without losing one.
-    ///
-    /// # Errors
-    /// Where what came is no word.
+    /// Receives the next message, or `None` if the guard is gone. This is cancel-safe. It fails if the message cannot
+    /// be decoded.
     pub async fn receive(&self, buffer: &mut Buffer) -> io::Result<Option<FromGuard>> {
         loop {
             self.socket.readable().await?;
@@ -40,10 +36,8 @@ impl GuardLink {
         }
     }
 
-    /// Sends a parcel, waits for ever without one. May be dropped at any time: then it was not sent.
-    ///
-    /// # Errors
-    /// Where the guard is gone.
+    /// Sends a parcel, or waits forever if `parcel` is `None`. If the future is dropped, the parcel was not sent. An
+    /// error means that the guard is gone.
     pub async fn send(&self, parcel: Option<&Parcel>) -> io::Result<()> {
         let Some(parcel) = parcel else { return std::future::pending().await };
         loop {
@@ -56,7 +50,7 @@ impl GuardLink {
     }
 }
 
-/// Room for one word.
+/// A buffer for one message.
 #[derive(Debug)]
 pub struct Buffer(Vec<u8>);
 

@@ -1,4 +1,4 @@
-//! After the guard's death: making sure that nothing it guarded is left.
+//! Makes sure that no child is left after the guard has died.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,28 +6,25 @@ use std::time::Duration;
 use pando_node_guard::{GuardLock, LockError, SweepError, sweep, sys, tree};
 use rustix::process::{Pid, WaitOptions};
 
-/// How long the reapers get to end their trees by themselves. They need milliseconds; hung ones must not cost the rest of a
-/// lease, and what they leave when they are killed is swept.
+/// How long the reapers get to kill their trees by themselves. They need only milliseconds. A reaper that hangs must
+/// not use up the rest of a lease, so the node kills it and sweeps for its processes.
 const REAPERS_LIMIT: Duration = Duration::from_millis(250);
-/// How long the kernel gets once they were killed.
+/// How long the kernel gets to end the reapers after they were killed.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 
-/// Why something may be left.
+/// The reason why processes of a dead guard may be left.
 #[derive(Debug, thiserror::Error)]
 pub enum LossError {
-    /// Some reaper lives on.
+    /// A reaper is still alive.
     #[error("the reapers of the dead guard did not end")]
     Reapers(#[from] LockError),
-    /// Some child lives on.
+    /// A child is still alive.
     #[error("children of the dead guard did not end")]
     Children(#[from] SweepError),
 }
 
-/// Waits until all reapers are gone, killing those that take too long, and sweeps. Returns the lock, held anew. Blocks the
-/// calling thread.
-///
-/// # Errors
-/// See [`LossError`].
+/// Waits until all reapers are gone, kills those that take too long, and then sweeps. Returns the lock of the data
+/// folder, which it has acquired again. Blocks the calling thread.
 #[expect(clippy::disallowed_methods, reason = "on a spare thread, after the children were killed")]
 pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, LossError> {
     let lock = match GuardLock::acquire_existing(data, REAPERS_LIMIT) {
@@ -42,7 +39,8 @@ pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, L
     Ok(lock)
 }
 
-/// Only what has become a child of this process, so that a reused number hits nobody.
+/// Kills the reapers that this process has inherited as children. Other ids are skipped, because they may have been
+/// reused.
 fn kill_adopted(reapers: &[u32]) {
     for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
         if tree::is_child(pid) {
@@ -53,7 +51,7 @@ fn kill_adopted(reapers: &[u32]) {
 
 fn wait_for_adopted(reapers: &[u32]) {
     for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
-        // Not a child of this process where it ended before the guard did.
+        // This fails if the reaper ended before the guard, because it then never became a child of this process.
         let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
     }
 }

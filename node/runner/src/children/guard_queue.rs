@@ -1,8 +1,10 @@
-//! Words that wait for the guard, and in which order it gets them.
+//! Queues the messages for the guard, and decides their order.
 //!
-//! Starts wait behind everything else, and only a few of them are with the guard at a time: each costs it a fork, and a call that
-//! waits behind hundreds of forks would make a busy guard look like one that hangs. Whatever overtakes a start means another run,
-//! or a session that is over, for which the guard starts nothing; a word for the same run withdraws the start instead.
+//! Starts wait behind all other messages, and the guard gets only a few of them at a time. Each start costs the guard a
+//! fork, and a ping that waited behind hundreds of forks would make a busy guard look hung.
+//!
+//! Overtaking a start is safe. The other message is about another run, or it ends the session, and the guard then
+//! refuses the start. To stop or kill a run whose start is still queued, the caller withdraws the start.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::OwnedFd;
@@ -11,33 +13,35 @@ use pando_node_guard::messages::{RunId, ToGuard};
 use pando_node_guard::socket::Parcel;
 use pando_protocol::ids::SessionId;
 
-/// Starts that are with the guard and not answered yet: enough to keep two cores busy, and so few that a machine on which each
-/// takes 20 ms hears its guard within a third of the shortest lease's patience. The others wait here.
+/// The most starts that the guard has received but not answered. Further starts wait in this queue. The number keeps
+/// two cores busy. Even if each start takes 20 ms, the guard answers a ping within a third of the time that the
+/// shortest lease allows.
 const STARTS_AT_ONCE: usize = 16;
 
-/// Words that wait for the guard.
+/// The messages that wait to be sent to the guard.
 #[derive(Debug, Default)]
 pub struct GuardQueue {
     parcels: VecDeque<(Option<Replaced>, Parcel)>,
     starts: VecDeque<(RunId, Parcel)>,
-    /// Starts that were sent and are not answered.
+    /// The starts that were sent to the guard and are not answered yet.
     starting: BTreeSet<RunId>,
 }
 
-/// A word that replaces one of its kind that still waits, so that a guard that does not read cannot make the queue grow.
+/// A kind of message that replaces a queued one of the same kind, so that a guard that does not read cannot make the
+/// queue grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Replaced {
-    /// A renewal of this session. It takes the place of the older one: what waits behind that one needs it.
+    /// A renewal of this session. It takes the position of the older renewal, because the messages behind that one
+    /// depend on it.
     Renewal(SessionId),
-    /// A call. It goes behind all that waits, because its answer says that this was heard.
+    /// A ping. It goes to the end of the queue, because its answer proves that the guard has handled all earlier
+    /// messages.
     Call,
 }
 
 impl GuardQueue {
-    /// Queues a word with its descriptors. Renewals and calls replace older ones that still wait.
-    ///
-    /// # Errors
-    /// Where the word is larger than a word may be.
+    /// Queues a message with its descriptors. Renewals and pings replace older ones that still wait. Fails if the
+    /// message is too large.
     pub fn push(&mut self, word: &ToGuard, descriptors: Vec<OwnedFd>) -> Result<(), String> {
         let parcel = Parcel::with(word, descriptors).map_err(|error| error.to_string())?;
         if let ToGuard::Start(order) = word {
@@ -59,20 +63,20 @@ impl GuardQueue {
         Ok(())
     }
 
-    /// Queues a word that is small by its kind.
+    /// Queues a message of a kind that is always small and has no descriptors.
     pub fn say(&mut self, word: &ToGuard) {
         if let Err(error) = self.push(word, Vec::new()) {
             tracing::error!(?word, error, "a message for the guard cannot be written");
         }
     }
 
-    /// What is to be sent next.
+    /// The next parcel to send.
     pub fn front(&self) -> Option<&Parcel> {
         let start = || self.starts.front().filter(|_| self.starting.len() < STARTS_AT_ONCE).map(|(_, parcel)| parcel);
         self.parcels.front().map(|(_, parcel)| parcel).or_else(start)
     }
 
-    /// The front was sent.
+    /// Removes the parcel that [`Self::front`] returned, after it was sent.
     pub fn sent(&mut self) {
         if self.parcels.pop_front().is_some() {
             return;
@@ -82,19 +86,19 @@ impl GuardQueue {
         }
     }
 
-    /// The guard said what came of a start, or that its run has ended.
+    /// Notes that the guard has reported the result of a start, or the end of that run.
     pub fn start_answered(&mut self, run: RunId) {
         self.starting.remove(&run);
     }
 
-    /// Takes a start back. False where the guard has it, or there was none.
+    /// Removes a start from the queue. Returns false if it was already sent, or was never queued.
     pub fn withdraw(&mut self, run: RunId) -> bool {
         let before = self.starts.len();
         self.starts.retain(|(waiting, _)| *waiting != run);
         self.starts.len() < before
     }
 
-    /// Nobody hears words any more.
+    /// Drops all queued messages, because the guard is gone.
     pub fn clear(&mut self) {
         self.parcels.clear();
         self.starts.clear();
@@ -130,7 +134,7 @@ mod tests {
         outbox
     }
 
-    /// Sends all that may be sent now, and says how many words that were.
+    /// Sends all messages that may be sent now, and returns their number.
     fn send(outbox: &mut GuardQueue) -> usize {
         let mut sent = 0;
         while outbox.front().is_some() {

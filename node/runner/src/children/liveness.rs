@@ -1,4 +1,5 @@
-//! Checks a ready run. The rules decide whether an unhealthy run is stopped, so the checks go on until then.
+//! Checks the liveness of a ready run. The cluster decides whether to stop an unhealthy run, so the checks continue
+//! until it does.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::messages::RunReport;
 /// A failure that lasts is reported again after this time, with its newest output. Each report is a log entry.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
-/// Runs until it is dropped.
+/// Repeats the liveness check and reports its results, until the future is dropped.
 pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
     let (mut reports, mut failed) = (CheckReports { prober: &prober, last: None }, 0_u32);
     loop {
@@ -61,7 +62,7 @@ async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: Ch
     }
 }
 
-/// Passes on only those results that the cluster needs.
+/// Reports only the results that the cluster needs: changes, and lasting failures from time to time.
 struct CheckReports<'a> {
     prober: &'a Prober,
     /// Whether the last reported check passed, and when that was reported.

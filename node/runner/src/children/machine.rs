@@ -1,4 +1,4 @@
-//! What the runner needs from its machine: the boot clock and a guard. A simulator brings its own.
+//! The boot clock and the guard, which the runner needs from its machine. The simulator supplies its own.
 
 use std::fmt::Debug;
 use std::io;
@@ -15,25 +15,23 @@ use super::{ChildOptions, ChildrenError, guard_loss};
 
 /// The machine on which children run.
 pub trait Machine: Debug + Send + Sync {
-    /// The time by which the guard ends leases.
+    /// The current time on the clock that the guard uses for leases.
     fn now(&self) -> BootTime;
 
     /// Starts the guard, and gives it its end of the socket.
-    ///
-    /// # Errors
-    /// See [`ChildrenError`].
     fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError>;
 }
 
 /// The process of a guard.
 pub trait GuardProcess: Send {
-    /// Sends it SIGKILL, unless it is gone already.
+    /// Sends SIGKILL to the guard, unless it is gone already.
     fn kill(&mut self);
 
-    /// Waits for a guard that was told to leave.
+    /// Waits for the exit of a guard that was ordered to leave.
     fn ended(self: Box<Self>) -> BoxFuture<'static, ()>;
 
-    /// Kills a lost guard and all that it has left. Returns the folder's lock if nothing is left for certain.
+    /// Kills a lost guard and all processes that it has left. Returns the lock of the data folder if it is certain that
+    /// none remains.
     fn clean_up(self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>>;
 }
 
@@ -46,7 +44,7 @@ impl Machine for ThisMachine {
         BootTime::now()
     }
 
-    /// This process becomes a subreaper, so that nothing escapes if the guard dies.
+    /// Also makes this process a subreaper, so that no process escapes if the guard dies.
     fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
@@ -81,12 +79,13 @@ impl GuardProcess for RealGuard {
     }
 
     fn clean_up(mut self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>> {
-        // The guard may hang with a closed socket.
+        // The guard may still be alive although its socket has closed.
         self.kill();
         let Self { mut process, sentinel, data, mark } = *self;
         Box::pin(async move {
             _ = process.wait().await;
-            // The first sweep needs neither the disk nor a free lock, which a process that hangs on the disk would deny.
+            // This first sweep needs neither the disk nor the lock. A process that hangs on the disk would keep holding
+            // the lock.
             let swept = mark.clone();
             match Pool::Work.blocking(move || sweep(&swept)).await {
                 Ok(found) => {
@@ -120,7 +119,8 @@ fn spawn_guard(
         .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
 }
 
-/// Each run takes two descriptors for its output. After the guard was started, which passes the limit on to children.
+/// Raises the node's limit of open files, because each run takes two descriptors for its output. Call this after the
+/// guard has started, because the children inherit the guard's original limit.
 fn raise_open_files() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };

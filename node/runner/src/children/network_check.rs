@@ -19,9 +19,10 @@ use super::ports::{RunPorts, connect_to_loopback};
 use super::probe::{CheckResult, TAIL_BYTES, in_one_line};
 use super::proxy_header::ClientAddresses;
 
-/// So much of a body is read. Servers log an error if a client leaves before the end.
+/// The most bytes that a check reads of a body. It reads the body because servers log an error if a client leaves
+/// before the end.
 const BODY_BYTES: usize = 64 << 10;
-/// The status decides, so a body that is slow or endless gets only this long.
+/// The time limit for reading a body. Only the status decides the result, so a slow or endless body is cut off.
 const BODY_LIMIT: Duration = Duration::from_millis(200);
 
 /// Runs one check.
@@ -52,7 +53,8 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
     Err(format!("got HTTP {status} from {address}{}{body}", if body.is_empty() { "" } else { ": " }))
 }
 
-/// A port of the child itself is reached in the same way as its service reaches it.
+/// Opens the connection for a check. For a port of the child itself, it connects in the same way as the child's service
+/// does.
 async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStream> {
     let mut stream = match host == "127.0.0.1" && ports.has(port) {
         true => connect_to_loopback(port).await?,
@@ -60,7 +62,8 @@ async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStrea
     };
     if let Some(version) = ports.proxy_protocol(port) {
         let ends = ClientAddresses { source: stream.local_addr()?, destination: stream.peer_addr()? };
-        // A port of the same number on another machine expects no header.
+        // Send the PROXY header only to this machine. A port with the same number on another machine does not expect
+        // it.
         if ends.source.ip() == ends.destination.ip() || ends.destination.ip().is_loopback() {
             stream.write_all(&ends.header(version)).await?;
         }

@@ -1,4 +1,4 @@
-//! What a run says on `$NOTIFY_SOCKET`, in the protocol of systemd's `sd_notify`.
+//! Reads the notifications that a run sends to `$NOTIFY_SOCKET`, in the protocol of systemd's `sd_notify`.
 
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -23,29 +23,29 @@ use crate::messages::RunReport;
 pub const MAX_EXTENSION: Duration = Duration::from_secs(60 * 60);
 /// For this long a child that reloads or stops may fail its liveness check. It is systemd's default timeout.
 const EXCUSED_FOR: Duration = Duration::from_secs(90);
-/// A request for time goes to the guard, so the next notification is read only after this pause.
+/// The pause after a request for more time. Each request causes a message to the guard, so their rate must be limited.
 const EXTENSION_PAUSE: Duration = Duration::from_millis(20);
-/// A status is one cell of a table.
+/// The most characters in a status text, which must fit into one cell of a table.
 const STATUS_CHARACTERS: usize = 200;
-/// Most bytes of one notification that are looked at.
+/// The most bytes that are read of one notification.
 const NOTIFICATION_BYTES: usize = 4096;
-/// How far up a sender's ancestors are followed.
+/// The most ancestors of a sender that are searched for the run's main process or reaper.
 const MAX_ANCESTORS: usize = 64;
 
-/// The sum of a run's notifications.
+/// The state that results from all notifications of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Notices {
-    /// Whether it has sent `READY=1`.
+    /// Whether the run has sent `READY=1`.
     pub is_ready: bool,
-    /// Whether it has sent `WATCHDOG=trigger`.
+    /// Whether the run has sent `WATCHDOG=trigger`.
     pub is_triggered: bool,
-    /// Its last `WATCHDOG=1`.
+    /// The time of the last `WATCHDOG=1`.
     pub pinged_at: Option<Instant>,
-    /// When the watchdog started anew, after a reload or with a new interval.
+    /// When the watchdog timer was last reset, after a reload or for a new interval.
     pub reset_at: Option<Instant>,
-    /// Its last `WATCHDOG_USEC=`.
+    /// The value of the last `WATCHDOG_USEC=`.
     pub watchdog_interval: Option<Duration>,
-    /// The end of the time that it has asked for.
+    /// The end of the time that the run has requested with `EXTEND_TIMEOUT_USEC=`.
     pub extended_until: Option<Instant>,
     status: Option<String>,
     reloading_since: Option<Instant>,
@@ -54,12 +54,13 @@ pub struct Notices {
 }
 
 impl Notices {
-    /// Until when failed liveness checks do not count.
+    /// The time until which failed liveness checks do not count.
     pub fn excused_until(&self) -> Option<Instant> {
         self.reloading_since.max(self.stopping_since).map(|since| since + EXCUSED_FOR).max(self.extended_until)
     }
 
-    /// Takes one notification, and returns the time that it asks for. Unknown lines are ignored, as systemd does.
+    /// Applies one notification, and returns the extension that it requests, if any. Unknown lines are ignored, as in
+    /// systemd.
     pub fn take(&mut self, text: &str, now: Instant) -> Option<Duration> {
         let mut extension = None;
         for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
@@ -95,7 +96,7 @@ impl Notices {
 pub struct NoticeWatch(Option<watch::Receiver<Notices>>);
 
 impl NoticeWatch {
-    /// What the run has said so far.
+    /// The state after the notifications so far.
     pub fn now(&self) -> Notices {
         self.0.as_ref().map(|notices| notices.borrow().clone()).unwrap_or_default()
     }
@@ -110,7 +111,7 @@ impl NoticeWatch {
         std::future::pending::<()>().await;
     }
 
-    /// What people see of it.
+    /// The part of the state that users see.
     pub fn shown(&self) -> LiveRun {
         let Notices { status, reloading_since, stopping_since, reloads, .. } = self.now();
         let (reloading, stopping) = (reloading_since.is_some(), stopping_since.is_some());
@@ -128,9 +129,6 @@ pub struct NotifySocket {
 
 impl NotifySocket {
     /// Makes a socket in the abstract namespace, which leaves no file behind and which every user can reach.
-    ///
-    /// # Errors
-    /// If the process has no descriptors left.
     pub fn make() -> io::Result<Self> {
         let name = format!("pando-{:032x}", rand::random::<u128>());
         let socket = StdUnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
@@ -148,12 +146,12 @@ impl NotifySocket {
         &self.name
     }
 
-    /// A view of what will arrive here.
+    /// A view of the notifications that arrive on this socket.
     pub fn watch(&self) -> NoticeWatch {
         NoticeWatch(Some(self.notices.subscribe()))
     }
 
-    /// Reads the notifications of the tree below `reaper` until it is dropped.
+    /// Reads the notifications of the processes below `reaper`, until the future is dropped.
     pub async fn listen(self, main: Pid, reaper: Pid, prober: Prober) {
         loop {
             // A child that sends without a pause must not occupy this thread.
@@ -165,7 +163,8 @@ impl NotifySocket {
             };
             match descends_from(sender.pid, [main, reaper]) {
                 Some(true) => {}
-                // A helper may be gone before its notification is read. Another user's helper may only end the start.
+                // A subprocess may exit before its notification is read, so its ancestors are unknown. It is trusted if
+                // it had the user of the child or of the node. From any other user, only `READY=1` counts.
                 None if has_user_of(&sender, main) => {}
                 None if text.lines().any(|line| line == "READY=1") => text = "READY=1".into(),
                 None | Some(false) => continue,
@@ -180,7 +179,7 @@ impl NotifySocket {
     }
 }
 
-/// `None` if the process or one of its ancestors is gone.
+/// Whether the process is one of `tree` or a descendant. Returns `None` if the process or one of its ancestors is gone.
 fn descends_from(mut pid: Pid, tree: [Pid; 2]) -> Option<bool> {
     for _ in 0..MAX_ANCESTORS {
         if tree.contains(&pid) {
@@ -198,7 +197,8 @@ fn has_user_of(sender: &UCred, main: Pid) -> bool {
 
 fn receive(socket: &UnixDatagram) -> io::Result<(String, Option<UCred>)> {
     let mut bytes = [0; NOTIFICATION_BYTES];
-    // Descriptors are closed unseen. That also answers `BARRIER=1`, after all earlier notifications were handled.
+    // Received descriptors are closed unused. Closing also answers `BARRIER=1`, after all earlier notifications were
+    // handled.
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1), ScmRights(8))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;

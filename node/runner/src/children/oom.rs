@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use crate::record::scope::FIRST_PID_NAMESPACE;
 
-/// The kernel refuses a read if the buffer is smaller than the record.
+/// The size of the buffer for one log record. The kernel refuses a read if the buffer is smaller than the record.
 const RECORD_BYTES: usize = 8 << 10;
 
 /// The unread part of the kernel's log.

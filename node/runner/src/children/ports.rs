@@ -25,10 +25,11 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::proxy_header::ClientAddresses;
 use super::traffic::{ConnectionTraffic, RunTraffic};
 
-/// The kernel offers free ports at random, so this many offers fail only if nearly all ports are taken.
+/// How often the node asks the kernel for a free port. The kernel picks them at random, so all tries fail only if
+/// nearly all ports are taken.
 const OFFERS: usize = 100;
-/// Over loopback a connection opens at once, unless the backlog of the child is full. The kernel would then try again
-/// only after a second, and another worker can take the client sooner.
+/// The time limit for connecting to a child. Over loopback a connection opens at once, unless the child's backlog is
+/// full. The kernel would then try again only after a second, and another worker can take the client sooner.
 const ACCEPT_LIMIT: Duration = Duration::from_millis(100);
 
 /// The ports of one run.
@@ -41,7 +42,8 @@ pub struct RunPorts {
     traffic: Arc<RunTraffic>,
     reservations: Vec<UnixDatagram>,
     connections: TaskTracker,
-    /// The routes of a node that is cut off still name a run that has restarted there and is not ready yet.
+    /// Whether the run accepts connections. If the node is cut off, its routes may still name a run that has restarted
+    /// and is not ready yet.
     is_ready: AtomicBool,
 }
 
@@ -63,7 +65,8 @@ impl RunPorts {
         Ok(ports)
     }
 
-    /// The port stays free until the child binds it. An abstract socket keeps all nodes of this machine from choosing it again.
+    /// Chooses a free port, and leaves it unbound for the child. An abstract socket named after the port keeps all
+    /// nodes of this machine from choosing it again.
     fn reserve(&mut self) -> io::Result<u16> {
         for _ in 0..OFFERS {
             let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?.local_addr()?.port();
@@ -88,12 +91,12 @@ impl RunPorts {
         self.numbers.values().any(|own| *own == port)
     }
 
-    /// The header that the run expects on this port, if any.
+    /// The version of the PROXY protocol that the run expects on this port, if any.
     pub fn proxy_protocol(&self, port: u16) -> Option<ProxyProtocol> {
         self.proxy_protocol.filter(|_| self.served == Some(port))
     }
 
-    /// Takes connections from now on.
+    /// Accepts connections from now on.
     pub fn open(&self) {
         self.is_ready.store(true, Ordering::Release);
     }
@@ -105,7 +108,7 @@ impl RunPorts {
     }
 }
 
-/// The started runs that have ports. Clones share them.
+/// A shared list of the started runs that have ports. Clones refer to the same list.
 #[derive(Debug, Clone, Default)]
 pub struct PortBoard {
     runs: Arc<Mutex<ListeningRuns>>,
@@ -114,12 +117,12 @@ pub struct PortBoard {
 
 type ListeningRuns = OrdMap<Incarnation, (Pid, Arc<RunPorts>)>;
 
-/// A connection to a child. A stop of the child waits until it is dropped.
+/// A connection to a child. A stop of the child waits for this value to be dropped.
 #[derive(Debug)]
 pub struct ChildConnection {
-    /// The socket.
+    /// The socket to the child.
     pub socket: TcpStream,
-    /// Whoever copies the bytes reports them here.
+    /// The activity of the connection. The task that copies the bytes must report them here.
     pub traffic: ConnectionTraffic,
     _open: TaskTrackerToken,
 }
@@ -135,12 +138,13 @@ impl PortBoard {
         let (main, ports) = self.runs().get(&run)?.clone();
         // During a rolling update, an old worker may know its port under another name.
         let port = ports.number(Some(name)).or(ports.served)?;
-        // The connection counts before the check, so a stop either waits for it or refuses it.
+        // Count the connection before the check, so that a concurrent stop either waits for it or refuses it.
         let open = ports.connections.token();
         if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
             return None;
         }
-        // A node with old routes sends no addresses. It tries again when it has newer ones.
+        // A node with outdated routes sends no client addresses, and is refused. It tries again when it has newer
+        // routes.
         let header = match ports.proxy_protocol(port) {
             Some(version) => client?.header(version),
             None => Vec::new(),
@@ -167,8 +171,8 @@ impl PortBoard {
         self.runs().remove(&run);
     }
 
-    /// Waits until the connections of a closed run have ended, but not longer than `limit`. If the run `is_alone`, new
-    /// clients wait meanwhile, so idle connections are not waited for.
+    /// Waits until the connections of a closed run have ended, for at most `limit`. If the run `is_alone`, no other
+    /// worker can take new clients, so this does not wait for idle connections.
     pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration, is_alone: bool) {
         tokio::select! {
             () = self.hurry.cancelled() => {}
@@ -177,7 +181,7 @@ impl PortBoard {
         }
     }
 
-    /// Ends all present and future drains.
+    /// Makes all current and future calls of [`Self::drain`] return at once.
     pub(super) fn hurry(&self) {
         self.hurry.cancel();
     }
@@ -187,7 +191,8 @@ impl PortBoard {
     }
 }
 
-/// Connects to 127.0.0.1, or else to ::1. The error is that of the first, because a machine may have no IPv6.
+/// Connects to 127.0.0.1, or else to ::1. If both fail, it returns the error for 127.0.0.1, because a machine may have
+/// no IPv6.
 pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
     match tcp::connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
         Ok(socket) => Ok(socket),
@@ -195,8 +200,8 @@ pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
     }
 }
 
-/// The kernel closes the sockets of a killed process only after it has freed its memory. Until then they accept
-/// connections that nobody will answer.
+/// Whether SIGKILL is pending for a process. The kernel closes the sockets of a killed process only after it has freed
+/// its memory. Until then the sockets accept connections that never get an answer.
 fn was_killed(process: Pid) -> bool {
     let pending = procfs::status(process, "ShdPnd:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
     pending.is_some_and(|mask| mask & (1 << (Signal::KILL.0 - 1)) != 0)

@@ -1,4 +1,4 @@
-//! Holds back the start of a run until the disk has what it needs: its files, and the socket of its worker.
+//! Delays the start of a run until its files are installed and its worker socket exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -70,7 +70,8 @@ impl PreparingRuns {
         Some(order)
     }
 
-    /// The next run that can start, or the event of its failure. It is `None` if no run waits. This is cancel-safe.
+    /// Waits for the next run that can start, or for the event of its failure. Returns `None` if no run waits. This is
+    /// cancel-safe.
     pub async fn next(&mut self) -> Option<Result<PreparedRun, Box<ChildEvent>>> {
         loop {
             let Ok((run, result)) = self.tasks.join_next().await? else { continue };

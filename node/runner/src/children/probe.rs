@@ -1,4 +1,4 @@
-//! One run of an `exec` probe: keeps the end of its output, and says why it failed.
+//! Runs an `exec` probe, keeps the end of its output, and describes its failure.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ports::RunPorts;
 use crate::messages::{Reporter, RunReport};
 
-/// How much of a probe's output is kept. It becomes part of one line in `history`.
+/// The number of bytes that are kept from the end of a probe's output. They become part of one line in `history`.
 pub const TAIL_BYTES: usize = 300;
 /// The default capacity of a pipe, so one read empties it.
 const PIPE_BYTES: usize = 64 << 10;
@@ -25,21 +25,22 @@ const PIPE_BYTES: usize = 64 << 10;
 /// The result of a check. An error is the rest of a sentence that begins with "the check".
 pub type CheckResult = Result<(), String>;
 
-/// Runs the probes of one run through the table of runs, which starts one only after the previous one is gone.
+/// Starts the probes of one run through the table of runs. The table starts a probe only after the previous one is
+/// gone.
 #[derive(Clone)]
 pub struct Prober {
     /// The run.
     pub incarnation: Incarnation,
-    /// The way to the table.
+    /// The channel to the table of runs.
     pub reporter: Reporter,
     /// The ports of the run.
     pub ports: Arc<RunPorts>,
-    /// Checks that share it take turns, so that the timeout of one cannot kill the probe of another.
+    /// This lock serializes the checks of a run, so that the timeout of one check cannot kill the probe of another.
     pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Prober {
-    /// Runs a command. After `limit` it is killed with all that it has started.
+    /// Runs a command as a probe. After `limit`, the probe is killed together with its subprocesses.
     pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
         let _turn = self.turn.lock().await;
         let (reply, mut answer) = oneshot::channel();
@@ -54,7 +55,7 @@ impl Prober {
         answer.unwrap_or_else(|_| Err("could not be started".into()))
     }
 
-    /// Tells the table. Nobody listens if the node is shutting down.
+    /// Sends a report to the table of runs. The report is dropped if the node is shutting down.
     pub fn report(&self, report: RunReport) {
         _ = self.reporter.send((self.incarnation, report));
     }
@@ -62,7 +63,7 @@ impl Prober {
 
 /// A running probe.
 pub struct Probe {
-    /// Its number among the probes of the run.
+    /// The number of this probe among those of its run.
     pub number: u32,
     /// Receives the result.
     pub reply: oneshot::Sender<CheckResult>,

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use pando_protocol::spec::ProxyProtocol;
 
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, and a connection that is made for a client.
+/// The header byte for version 2 with the command PROXY.
 const V2_PROXY: u8 = 0x21;
 const V2_TCP4: u8 = 0x11;
 const V2_TCP6: u8 = 0x21;
@@ -15,17 +15,14 @@ const V2_TCP6: u8 = 0x21;
 /// The two ends of a client's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientAddresses {
-    /// The client.
+    /// The address of the client.
     pub source: SocketAddr,
-    /// The address to which it has connected.
+    /// The address to which the client has connected.
     pub destination: SocketAddr,
 }
 
 impl ClientAddresses {
-    /// Reads what [`fmt::Display`] writes.
-    ///
-    /// # Errors
-    /// The text is not two addresses.
+    /// Parses the two addresses in the form that [`fmt::Display`] writes.
     pub fn parse(text: &str) -> io::Result<Self> {
         let parse = || {
             let (source, destination) = text.split_once(' ')?;
@@ -34,7 +31,7 @@ impl ClientAddresses {
         parse().ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// The bytes that go before those of the client. An IPv4 client of an IPv6 socket counts as an IPv4 client.
+    /// The header to send before the client's bytes. An IPv4 client of an IPv6 socket counts as an IPv4 client.
     pub(super) fn header(self, version: ProxyProtocol) -> Vec<u8> {
         let ends = [self.source, self.destination];
         let ([from_port, to_port], ips) = (ends.map(|end| end.port()), ends.map(|end| end.ip().to_canonical()));

@@ -11,7 +11,8 @@ use super::notify::{MAX_EXTENSION, NoticeWatch};
 use super::probe::{CheckResult, Prober};
 use crate::messages::RunReport;
 
-/// How long one probe may run, in intervals, and at least: one that hangs must not use up the whole limit.
+/// The default timeout of one probe, as a number of intervals and as a minimum. A probe that hangs must not use up the
+/// run's whole time to become ready.
 const PROBE_INTERVALS: u32 = 10;
 const LEAST_PROBE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -84,7 +85,8 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
     }
 }
 
-/// Returns the time that the run has had, including what it asked for.
+/// Waits until the run's time to become ready is over. Returns that time, including the extensions that the run
+/// requested.
 async fn until_too_late(within: Duration, notices: &NoticeWatch) -> Duration {
     let began = Instant::now();
     let mut end = began + within;

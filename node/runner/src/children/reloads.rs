@@ -1,4 +1,4 @@
-//! Gives a process that runs the new content of its files with `reload = true`.
+//! Installs the new content of files with `reload = true` for a running process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::files::NodeFiles;
 use crate::own_folder;
 
-/// The pause before the files are tried again.
+/// The pause before a failed installation is tried again.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The runs whose new files are on their way.
+/// The runs whose new files are being installed.
 pub struct Reloads {
     files: NodeFiles,
     under_way: BTreeMap<Incarnation, AbortHandle>,
@@ -27,7 +27,7 @@ impl Reloads {
         Self { files, under_way: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Begins to write the files of `spec`, instead of those of an earlier spec.
+    /// Begins to install the files of `spec`, and cancels the installation for an earlier spec.
     pub fn begin(&mut self, path: Path, run: Incarnation, spec: Arc<ProcessSpec>) {
         let files = self.files.clone();
         let install = async move {
@@ -42,12 +42,12 @@ impl Reloads {
         self.under_way.insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
     }
 
-    /// The files of a run that ends must not replace those of its successor.
+    /// Cancels the installation for a run that ends, so that its files do not replace those of its successor.
     pub fn cancel(&mut self, run: Incarnation) {
         self.under_way.remove(&run).iter().for_each(AbortHandle::abort);
     }
 
-    /// The next run whose try has ended, and whether it has its files now. This is cancel-safe.
+    /// Waits for the next installation to finish. Returns its run, and whether it succeeded. This is cancel-safe.
     pub async fn next(&mut self) -> Option<(Incarnation, bool)> {
         loop {
             if let Ok((task, (run, has_files))) = self.tasks.join_next_with_id().await?

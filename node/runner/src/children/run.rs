@@ -1,4 +1,4 @@
-//! One run, and how it is found to be ready.
+//! The state of one run on this node, and the start of its checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,84 +29,85 @@ use crate::worker::WorkerHandle;
 
 /// If a service manager signals all processes of a node, the signals arrive within this time of each other.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
-/// The same for exit code 0. It is shorter, because most programs that exit with 0 have received no signal.
+/// Like [`SIGNAL_SPREAD`], but for a run that exits with 0. It is shorter, because most such programs have received no
+/// signal.
 const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
 
-/// A run, from the order to start it to the end of its tree, its probe and its output.
+/// The state of a run, from its start order until its processes and its probe are gone and its output is read.
 pub struct LocalRun {
     /// The child.
     pub path: Path,
-    /// How it is run.
+    /// The spec of the run.
     pub spec: Arc<ProcessSpec>,
-    /// What it and its probes begin with.
+    /// The environment, folder and confinement of the run and of its probes.
     pub setup: RunSetup,
-    /// Its ports.
+    /// The ports of the run.
     pub ports: Arc<RunPorts>,
-    /// The task that waits for its connections before it is stopped.
+    /// The task that waits for the run's open connections before the run is stopped.
     pub draining: Option<AbortOnDropHandle<()>>,
-    /// Its notify socket, until somebody listens there.
+    /// The notify socket, until the task that reads it takes it.
     pub notify: Option<NotifySocket>,
-    /// `None` until it has started.
+    /// The main process, or `None` until it has started.
     pub process: Option<MainProcess>,
-    /// When it was ready.
+    /// When the run became ready.
     pub ready_at: Option<Instant>,
-    /// Killed because it was not ready in this time.
+    /// The readiness timeout, if the run was killed for exceeding it.
     pub unready: Option<Duration>,
-    /// The task that checks its readiness or its liveness.
+    /// The task that checks the run's readiness or liveness.
     pub checks: Option<AbortOnDropHandle<()>>,
-    /// The task that reads its notify socket.
+    /// The task that reads the notify socket.
     listener: Option<AbortOnDropHandle<()>>,
     notices: NoticeWatch,
     shown: Option<BoardEntry>,
-    /// Keeps its secret for the node socket valid.
+    /// Keeps the run's secret for the node socket valid.
     pub secret: Option<SecretEntry>,
-    /// During a stop: the time beyond which it cannot extend its grace period.
+    /// During a stop, the time beyond which the run cannot extend its grace period.
     pub latest_kill: Option<Instant>,
     /// A probe that waits until the previous one is gone.
     pub next_probe: Option<(Command, oneshot::Sender<CheckResult>)>,
-    /// How many probes were started.
+    /// The number of probes that were started.
     pub probes: u32,
-    /// The one that runs.
+    /// The probe that is running.
     pub probe: Option<Probe>,
     /// Why the last probe failed.
     pub probe_failure: Option<String>,
     /// Whether the kernel has logged that it killed the main process for lack of memory.
     pub is_oom_victim: bool,
-    /// Whether an operator has sent it SIGTERM.
+    /// Whether an operator has sent SIGTERM to the run.
     pub terminated_by_operator: bool,
-    /// Whether its exit waits for [`Self::report_delay`].
+    /// Whether the report of the exit is waiting for [`Self::report_delay`].
     pub is_delayed: bool,
-    /// It was told to stop: nobody waits for it to be ready.
+    /// Whether the run was asked to stop. Its readiness no longer matters then.
     pub stopping: bool,
-    /// Where its messages go, where it has a mailbox.
+    /// The connection to the worker, if the run has a mailbox.
     pub worker: Option<WorkerHandle>,
-    /// What its worker said that it is ready for, until that is told.
+    /// The readiness that the worker has declared, until it is reported to the session.
     pub worker_ready: Option<Readiness>,
-    /// What its worker connection had it killed for.
+    /// The reason for which the worker's connection had the run killed.
     pub verdict: Option<KillReason>,
-    /// What its worker left, once all that it said is told.
+    /// The deliveries that the worker left unsettled. This is set once all its lines are handled.
     pub remains: Option<Remains>,
-    /// Dropped to say that the tree is gone.
+    /// Dropping this tells the task that captures the output that all processes are gone.
     pub output: Option<oneshot::Sender<()>>,
-    /// Its last lines of standard error, once its output is read.
+    /// The last lines of standard error, once the output is read.
     pub stderr: Option<String>,
-    /// How it ended, and when that was heard.
+    /// How the run ended, and when the guard's report arrived.
     pub end: Option<(RunEnding, Instant)>,
 }
 
-/// Its main process.
+/// The main process of a run.
 #[derive(Clone, Copy)]
 pub struct MainProcess {
-    /// Its number.
+    /// The process id.
     pub pid: u32,
-    /// The reaper above it.
+    /// The process id of the reaper.
     pub reaper: u32,
-    /// When its start was heard.
+    /// When the guard's report of the start arrived.
     pub started: Instant,
 }
 
 impl LocalRun {
-    /// A run that was ordered.
+    /// Creates the state of a run whose start was just ordered.
     pub fn new(
         path: Path,
         spec: Arc<ProcessSpec>,
@@ -150,7 +151,7 @@ impl LocalRun {
         }
     }
 
-    /// Starts to read its notifications, and shows it on the board.
+    /// Starts to read the run's notifications, and adds the run to the board.
     pub fn attend(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
         let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
         let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
@@ -165,7 +166,8 @@ impl LocalRun {
         );
     }
 
-    /// Starts the checks that apply now, in place of any earlier ones: readiness first, and then liveness.
+    /// Starts the checks that apply now, and cancels earlier ones. A run is checked for readiness first, and for
+    /// liveness once it is ready.
     pub fn start_checks(&mut self, incarnation: Incarnation, reporter: &Reporter) {
         if self.ready_at.is_some() {
             self.ports.open();
@@ -186,13 +188,13 @@ impl LocalRun {
         };
     }
 
-    /// The guard has sent the stop signal, because the run has reached its `stop_after`.
+    /// Notes that the guard has sent the stop signal, because the run has reached its `stop_after`.
     pub fn note_stop_by_guard(&mut self) {
         (self.stopping, self.checks, self.draining) = (true, None, None);
         self.ports.close();
     }
 
-    /// Starts to wait for the open connections of its service, unless the spec gives them no time.
+    /// Starts to wait for the open connections of the run's service, unless the spec allows no time for that.
     pub fn drain(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
         let Some(service) = self.spec.service.as_ref().filter(|_| self.spec.shutdown != Shutdown::BrutalKill) else {
             return;
@@ -210,8 +212,9 @@ impl LocalRun {
         Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone(), turn: Arc::default() }
     }
 
-    /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own
-    /// SIGTERM may be about to arrive, and the cluster must hear of that first. Crashes are never delayed.
+    /// How long to wait before the exit is reported. If a SIGTERM from outside may have ended the run, the node's own
+    /// SIGTERM may be about to arrive. The cluster must learn of the shutdown before the exit. Crashes are never
+    /// delayed.
     pub fn report_delay(&self, ending: &RunEnding) -> Option<Duration> {
         if self.stopping || self.terminated_by_operator || ending.killed {
             return None;
@@ -223,10 +226,10 @@ impl LocalRun {
         }
     }
 
-    /// How long its main process ran.
+    /// How long the main process ran.
     pub fn ran(&self, ending: &RunEnding, at: Instant) -> Duration {
         match (&ending.how, ending.ran, self.process) {
-            // The guard does not know it of a lost reaper.
+            // If the reaper was lost, the guard does not know the duration.
             (EndedHow::ReaperLost | EndedHow::Signal(_), Duration::ZERO, Some(process)) => {
                 at.saturating_duration_since(process.started)
             }
@@ -234,24 +237,24 @@ impl LocalRun {
         }
     }
 
-    /// How long it was ready.
+    /// How long the run was ready.
     pub fn healthy(&self, ending: &RunEnding, at: Instant) -> Option<Duration> {
         let ready_at = self.ready_at?;
         Some(at.saturating_duration_since(ready_at).min(self.ran(ending, at)))
     }
 
-    /// Whether its ending is the execution of its worker connection's verdict, and not one that came before.
+    /// Whether the run ended because it was killed for its [`KillReason`], and not earlier for another reason.
     fn is_executed(&self, ending: &RunEnding) -> bool {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }
 
-    /// The hands that are accused of its ending.
+    /// The numbers of the deliveries that may have caused the run's end.
     pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
         let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
         if self.is_executed(ending) { blamed } else { started }
     }
 
-    /// How it ended, for the cluster.
+    /// How the run ended, in the form that the cluster gets.
     pub fn how(&self, ending: RunEnding) -> ExitHow {
         if let Some(verdict) = self.verdict.as_ref().filter(|_| self.is_executed(&ending)) {
             return match verdict {

@@ -1,4 +1,5 @@
-//! The secrets by which the node socket recognizes runs. They exist only in memory, and each ends with its run.
+//! The secrets by which the node socket recognizes runs. They exist only in memory, and a secret becomes invalid when
+//! its run ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,10 +10,11 @@ use pando_protocol::token::TokenHash;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// The connections that one run may have to the node socket. One is enough for a process, so this allows many subprocesses.
+/// The most connections that one run may have to the node socket. A process needs only one, so this allows for many
+/// subprocesses.
 pub const CONNECTIONS_OF_A_RUN: usize = 256;
 
-/// The runs that may use the node socket. Clones share them.
+/// A shared list of the runs that may use the node socket. Clones refer to the same list.
 #[derive(Debug, Clone, Default)]
 pub struct SecretBoard(Arc<Mutex<BTreeMap<TokenHash, KnownRun>>>);
 
@@ -21,11 +23,12 @@ pub struct SecretBoard(Arc<Mutex<BTreeMap<TokenHash, KnownRun>>>);
 pub struct KnownRun {
     /// The child.
     pub path: Path,
-    /// Whose replies it gets. The workers of a pool share theirs, so that one can repeat the question of another.
+    /// The path under which the run sends requests and gets their replies. The workers of a pool share the pool's path,
+    /// so that one worker can repeat the request of another.
     pub asks_as: Path,
-    /// The connections that it may still open.
+    /// The permits for the connections that the run may still open.
     pub connections: Arc<Semaphore>,
-    /// Is cancelled when the run ends.
+    /// This token is cancelled when the run ends.
     pub ended: CancellationToken,
 }
 
@@ -56,7 +59,7 @@ impl SecretBoard {
     }
 }
 
-/// Keeps a secret valid.
+/// Makes a secret invalid when it is dropped.
 pub struct SecretEntry(SecretBoard, TokenHash);
 
 impl Drop for SecretEntry {

@@ -1,4 +1,4 @@
-//! From the spec of a child to an order for the guard.
+//! Turns the spec of a child into a start order for the guard.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path as FilePath, PathBuf};
@@ -13,7 +13,7 @@ use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
 use crate::own_folder;
 
-/// What a run and its probes begin with.
+/// The environment, folder and confinement that a run and its probes start with.
 #[derive(Debug, Clone)]
 pub struct RunSetup {
     incarnation: Incarnation,
@@ -27,7 +27,7 @@ pub struct RunSetup {
 }
 
 impl RunSetup {
-    /// Settles environment and working folder. `work` is the folder that holds the folders of all children.
+    /// Determines the environment and the working folder. `work` is the folder that holds the folders of all children.
     pub fn of(
         base: &BaseEnvironment,
         work: &FilePath,
@@ -53,7 +53,7 @@ impl RunSetup {
                 limits: spec.resource_limits(),
             })
         });
-        // runc needs root. It changes the user and the umask inside the container.
+        // runc must run as root, so for a container it sets the user and the umask itself.
         let is_plain = container.is_none();
         Self {
             container,
@@ -79,25 +79,27 @@ impl RunSetup {
         }
     }
 
-    /// Its cgroup, if the node has cgroups.
+    /// The cgroup of the run, if the node has cgroups.
     pub fn cgroup(&self) -> Option<RunCgroup> {
         self.confinement.cgroup.clone()
     }
 
-    /// The session it belongs to.
+    /// The session that the run was started under.
     pub fn session(&self) -> SessionId {
         self.session
     }
 
-    /// Whether it outlives that session.
+    /// Whether the run survives the end of its session.
     pub fn is_kept(&self) -> bool {
         self.outlives != Outlives::Never
     }
 
-    /// The order for the child itself, or for a probe of it, which begins where the child begins.
+    /// The start order for the child itself, or for one of its probes. A probe gets the same environment and folder as
+    /// the child.
     pub fn order(&self, probe: u32, command: &Command) -> StartOrder {
         let mut confinement = self.confinement.clone();
-        // A probe must not use up the child's limits, or fail because the child has.
+        // A probe runs outside the child's limits. It must neither use them up nor fail because the child has reached
+        // them.
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }
@@ -118,8 +120,8 @@ impl RunSetup {
     }
 }
 
-/// The working folder, and whether it is made where it is missing: those below the child's own are, a folder that the spec
-/// names absolutely is not.
+/// The working folder, and whether to create it if it is missing. A folder inside the child's own folder is created,
+/// but an absolute path from the spec is not.
 fn working_folder(own: PathBuf, spec: &ProcessSpec) -> (PathBuf, bool) {
     match spec.cwd.as_deref().filter(|_| spec.image.is_none()).map(FilePath::new) {
         None => (own, true),

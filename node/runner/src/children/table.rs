@@ -1,4 +1,4 @@
-//! What is known of each run between its start and the end of its tree.
+//! Tracks each run from its start order until all its processes are gone.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -36,7 +36,7 @@ use crate::worker::WorkerHandle;
 use crate::worker::socket::WorkerSocket;
 use crate::worker::state::WorkerLimits;
 
-/// Old logs are looked for no more often than this.
+/// The shortest time between two searches for old logs.
 const OLD_LOGS_EVERY: Duration = Duration::from_secs(60 * 60);
 
 /// The runs of this node.
@@ -44,37 +44,39 @@ pub struct RunTable {
     base: BaseEnvironment,
     node_socket: Option<String>,
     work: PathBuf,
-    /// The folders of single runs.
+    /// Deletes the temporary folders of runs.
     pub folders: RunFolders,
     cgroups: Cgroups,
     logs: LogWriter,
-    /// When old logs were removed last, or this began: before that nobody knows what runs here.
+    /// When old logs were last removed. It begins as the creation time of the table, because at first the table does
+    /// not know which children run here.
     old_logs: Instant,
     report: Reporter,
     board: RunBoard,
     traces: Traces,
-    /// Whether workers are held up.
+    /// Whether reading from the workers is paused.
     holds_workers: watch::Sender<bool>,
     runs: BTreeMap<Incarnation, LocalRun>,
     memory_of_paths: BTreeMap<Path, PathMemory>,
-    /// Sessions of which the guard has nothing left.
+    /// The sessions that the guard has reported gone, until that event is passed on.
     gone: BTreeSet<SessionId>,
     stopping: bool,
     kernel_log: Option<KernelLog>,
-    /// What the session has not taken yet.
+    /// The events that the session has not received yet.
     pub events: VecDeque<ChildEvent>,
 }
 
-/// What a path needs to remember of runs that are gone.
+/// The facts about a path that are still needed after its runs have ended.
 struct PathMemory {
     newest: Incarnation,
-    /// When its last run ended; `None` while one is there.
+    /// When the last run of the path ended, or `None` while a run exists.
     ended: Option<Instant>,
     is_on_demand: bool,
 }
 
 impl PathMemory {
-    /// A path of a spec is remembered for as long as its logs are kept. Children on demand are many, and are forgotten sooner.
+    /// Whether the entry must stay. A path from a spec is remembered for as long as its logs are kept. Children on
+    /// demand are numerous, so they are forgotten sooner.
     fn is_needed(&self, now: Instant) -> bool {
         let kept_for = if self.is_on_demand { OLD_LOGS_EVERY } else { LOGS_KEPT_FOR };
         self.ended.is_none_or(|at| now.duration_since(at) < kept_for)
@@ -82,10 +84,7 @@ impl PathMemory {
 }
 
 impl RunTable {
-    /// An empty table.
-    ///
-    /// # Errors
-    /// The thread that writes logs cannot be started.
+    /// Creates an empty table, and starts the thread that writes logs.
     pub fn new(options: &ChildOptions, report: Reporter) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         Ok(Self {
@@ -110,7 +109,7 @@ impl RunTable {
         })
     }
 
-    /// Whether nothing runs.
+    /// Whether the table has no runs.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
@@ -120,7 +119,7 @@ impl RunTable {
         self.runs.values().filter_map(|run| run.process.map(|process| process.reaper)).collect()
     }
 
-    /// Forgets all runs: their trees are gone with the guard.
+    /// Forgets all runs after the guard was lost, because their processes were killed with it.
     pub fn abandon(&mut self) {
         self.runs.clear();
         self.events.clear();
@@ -142,7 +141,7 @@ impl RunTable {
         let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
         self.memory_of_paths.insert(path.clone(), memory);
         self.forget_old_paths();
-        // The new process may get the id of an earlier victim.
+        // Read the kernel's log now, because the new process may get the id of an earlier OOM victim.
         self.note_oom_victims();
         if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
             self.note_end(&path, incarnation, &spec);
@@ -159,7 +158,7 @@ impl RunTable {
         socket: Option<WorkerSocket>,
         outbox: &mut GuardQueue,
     ) -> Result<(), String> {
-        // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
+        // The sockets, pipes and tasks of a run must not live on the lease thread.
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
         let ports = RunPorts::assign(path, spec)?;
@@ -206,7 +205,8 @@ impl RunTable {
         Ok(())
     }
 
-    /// Forgets the paths that ended long ago, and removes their logs. Only a start adds a path, so each start calls this.
+    /// Forgets the paths that ended long ago, and removes their logs. Only a start adds a path, so each start calls
+    /// this.
     fn forget_old_paths(&mut self) {
         let now = Instant::now();
         if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
@@ -221,13 +221,13 @@ impl RunTable {
         let (path, logs, report) = (path.clone(), self.logs.clone(), self.report.clone());
         tokio::spawn(async move {
             let stderr = capture(pipes, path, incarnation, ended, logs).await;
-            // Nobody hears it where the node leaves.
+            // The send fails if the node is shutting down.
             let _ = report.send((incarnation, RunReport::Drained(stderr)));
         });
         output
     }
 
-    /// A run goes on by another spec, which differs from its own only in keys that the process does not see.
+    /// Gives a run a new spec, which differs from the old one only in keys that the process does not see.
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
@@ -243,7 +243,7 @@ impl RunTable {
         };
         run.spec = spec;
         if has_new_check {
-            // The old probe may hang, and the old check's verdict no longer counts.
+            // Kill the old probe, which may hang. Also withdraw any failure that the old check has reported.
             if run.checks.take().is_some() && run.ready_at.is_some() {
                 let verdicts = [
                     had_liveness.then_some(RunReport::Checked(None)),
@@ -256,7 +256,7 @@ impl RunTable {
         }
     }
 
-    /// The child and the spec of a run that has a process and is not being stopped.
+    /// The path and the spec of a run, if it has a process and is not being stopped.
     pub fn running(&self, incarnation: Incarnation) -> Option<(&Path, &Arc<ProcessSpec>)> {
         let run =
             self.runs.get(&incarnation).filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
@@ -276,7 +276,7 @@ impl RunTable {
         self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
     }
 
-    /// Gives messages to the workers that they are for.
+    /// Passes each delivery to its worker.
     pub fn deliver(&mut self, deliveries: Vec<Hand>) {
         let mut of_each: BTreeMap<Incarnation, Vec<Hand>> = BTreeMap::new();
         for delivery in deliveries {
@@ -289,15 +289,15 @@ impl RunTable {
         }
     }
 
-    /// Holds up all workers, or lets them go on.
+    /// Pauses or resumes reading from all workers.
     pub fn hold_workers(&mut self, holds: bool) {
         self.holds_workers.send_replace(holds);
     }
 
-    /// Orders a stop, with at most this grace. A worker is told before its signal comes.
+    /// Orders a stop. `most` limits the grace period. A worker gets a `stop` line before the stop signal.
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
+        // The checks end. The notify socket stays open, because the child may still send `STOPPING=1`.
         run.checks = None;
         run.draining = None;
         if run.ports.close() && most.is_none() && !run.stopping {
@@ -332,7 +332,7 @@ impl RunTable {
         outbox.say(&ToGuard::Stop { run, signal, grace });
     }
 
-    /// Orders a stop of everything, and lets nothing start any more.
+    /// Orders a stop of all runs, and refuses all further starts.
     pub fn stop_all(&mut self, most: Duration, outbox: &mut GuardQueue) {
         self.stopping = true;
         for incarnation in self.runs.keys().copied().collect::<Vec<_>>() {
@@ -340,7 +340,7 @@ impl RunTable {
         }
     }
 
-    /// Orders SIGKILL.
+    /// Orders SIGKILL for all processes of a run.
     pub fn kill(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
         if self.runs.contains_key(&incarnation) {
             self.kill_run(RunId { incarnation, probe: 0 }, outbox);
@@ -357,10 +357,7 @@ impl RunTable {
         }
     }
 
-    /// Orders a signal to the main process.
-    ///
-    /// # Errors
-    /// Where there is none.
+    /// Orders a signal to the main process. Fails if the run has no process.
     pub fn signal(
         &mut self,
         incarnation: Incarnation,
@@ -376,7 +373,7 @@ impl RunTable {
         Ok(Signalled { incarnation, pid: process.pid })
     }
 
-    /// Takes a word of the guard.
+    /// Handles a message from the guard.
     pub fn hear(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
         self.sort(word, outbox);
         self.publish_gone_sessions();
@@ -413,7 +410,7 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         let at = Instant::now();
         run.process = Some(MainProcess { pid, reaper, started: at });
-        // The worker of a mailbox says by itself that it is ready.
+        // A worker reports its readiness itself.
         let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
         self.events.push_back(ChildEvent::Observed(Observation::Started {
@@ -430,7 +427,8 @@ impl RunTable {
         self.tell_worker_ready(incarnation);
     }
 
-    /// Tells that a worker is ready, once it is told that its process has started: a quick one says so before.
+    /// Reports the readiness of a worker, but only after the start of its process was reported. A fast worker may
+    /// declare its readiness before the guard reports the start.
     fn tell_worker_ready(&mut self, incarnation: Incarnation) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if run.process.is_none() || run.end.is_some() || run.stopping {
@@ -489,14 +487,15 @@ impl RunTable {
     fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
         let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
-            // Once the run is being killed, a probe fails for that reason. The probe before it says more.
+            // If the run is being killed, the probe fails because of that. The failure of the previous probe is more
+            // useful then.
             let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
             if let Some(ending) = ending {
                 let failure = probe.failure(ending);
                 if !is_cut_short {
                     owner.probe_failure.clone_from(&failure);
                 }
-                // Its task may have given up.
+                // The task that asked for the probe may have been cancelled.
                 _ = probe.reply.send(failure.map_or(Ok(()), Err));
             }
             if let Some((command, reply)) = owner.next_probe.take() {
@@ -506,7 +505,8 @@ impl RunTable {
         self.finish(run.incarnation);
     }
 
-    /// Not before the last exit under it, which waits for the output.
+    /// Reports that a session is gone, but only after the exits of all its runs. An exit is delayed until the run's
+    /// output is read.
     fn publish_gone_sessions(&mut self) {
         let runs = &self.runs;
         let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.is_kept();
@@ -516,7 +516,7 @@ impl RunTable {
         }
     }
 
-    /// Takes what the tasks of a run say.
+    /// Handles a report from one of the tasks of a run.
     pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         match report {
@@ -546,7 +546,7 @@ impl RunTable {
                     outbox.say(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
                 }
             }
-            // The check that asked has been replaced.
+            // The check that asked for this probe has been replaced.
             RunReport::Probe(_, reply) if reply.is_closed() => {}
             RunReport::Probe(command, reply) if run.probe.is_some() => run.next_probe = Some((command, reply)),
             RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
@@ -612,7 +612,8 @@ impl RunTable {
         }
     }
 
-    /// Publishes an ending once tree, probe, output and messages are done with.
+    /// Reports the exit of a run once its processes and its probe are gone, and its output and its worker's lines are
+    /// read.
     fn finish(&mut self, incarnation: Incarnation) {
         let Some(run) = self.runs.get(&incarnation) else { return };
         if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {

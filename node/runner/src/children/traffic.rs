@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// Connections are idle if nothing has happened on them for at least so long.
+/// Connections count as idle after at least this long without activity.
 const QUIET: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The client has sent the last bytes, so it probably waits for an answer.
+/// The flag that the client sent the last bytes, so it probably waits for an answer.
 const ASKED: u8 = 1;
-/// Bytes of the child are on their way to a client that reads slowly.
+/// The flag that bytes of the child are still being sent to the client, which may read slowly.
 const ANSWERING: u8 = 2;
 
 /// The traffic of all connections of a run.
@@ -21,7 +21,7 @@ pub struct RunTraffic {
     began: Instant,
     /// The milliseconds from `began` to the last activity.
     last: AtomicU64,
-    /// The connections that are in the middle of an exchange.
+    /// The number of connections that are in the middle of an exchange.
     busy: AtomicUsize,
 }
 
@@ -32,8 +32,8 @@ impl Default for RunTraffic {
 }
 
 impl RunTraffic {
-    /// Returns when no client waits for an answer, and no byte has moved for a fifth of `drain`. An answer may pause,
-    /// and a long `drain` says that the user expects long answers.
+    /// Returns when no client waits for an answer, and no byte has moved for a fifth of `drain`. The time depends on
+    /// `drain` because an answer may pause, and a long `drain` shows that the user expects long answers.
     pub async fn until_idle(&self, drain: Duration) {
         let quiet = QUIET.max(drain / 5);
         let last = || self.began + Duration::from_millis(self.last.load(Ordering::SeqCst));
@@ -60,17 +60,17 @@ impl ConnectionTraffic {
         Self { run, state: AtomicU8::new(0) }
     }
 
-    /// Bytes of the client are about to go to the child.
+    /// Notes that bytes of the client are about to go to the child.
     pub fn client_sends(&self) {
         self.change(|state| state | ASKED);
     }
 
-    /// Bytes of the child are about to go to the client.
+    /// Notes that bytes of the child are about to go to the client.
     pub fn child_sends(&self) {
         self.change(|_| ANSWERING);
     }
 
-    /// Those bytes of the child have been passed on.
+    /// Notes that the child's bytes have been passed on to the client.
     pub fn answer_passed(&self) {
         self.change(|state| state & !ANSWERING);
     }

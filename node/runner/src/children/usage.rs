@@ -1,4 +1,4 @@
-//! Measures the memory and CPU of a run when somebody asks: from its cgroup, or else from `/proc`.
+//! Measures the memory and CPU usage of a run on request, from its cgroup or else from `/proc`.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ impl UsageMeter {
         Self { cgroup, reaper, limits, last: Mutex::new((Instant::now(), None)) }
     }
 
-    /// Returns `None` if the run is gone. This reads files.
+    /// The current usage, or `None` if the run is gone. This reads files of the kernel.
     pub fn read(&self, processes: &ProcessTable) -> Option<ResourceUsage> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let (passed, before) = (last.0.elapsed(), last.1);
@@ -41,7 +41,7 @@ impl UsageMeter {
         }
         let of_cgroup = self.cgroup.as_ref().and_then(RunCgroup::usage);
         let (memory_bytes, cpu) = of_cgroup.or_else(|| processes.sum_below(self.reaper))?;
-        // In `/proc` the time of a process can vanish with it, but a counter must not fall.
+        // The CPU time of a process can vanish from `/proc` when it exits, but the reported counter must never fall.
         let earlier = before.map_or(0, |before| before.cpu_ms);
         let cpu_ms = u64::try_from(cpu.as_millis()).ok()?.max(earlier);
         let cpu_percent = (u128::from(cpu_ms - earlier) * 100 / passed.max(FRESH_FOR).as_millis()).try_into().ok()?;
@@ -63,7 +63,7 @@ impl ProcessTable {
             }
             children
         });
-        // The reaper has the CPU time of the orphans that have ended.
+        // The reaper's CPU time includes that of the orphans that it has reaped.
         let (mut pages, mut ticks, mut parents) = (0, Stat::of(reaper).ok()??.cpu_ticks, vec![reaper]);
         while let Some(parent) = parents.pop() {
             for process in children.get(&Some(parent)).into_iter().flatten().filter(|process| process.pid != reaper) {

@@ -18,18 +18,18 @@ use tar::EntryType;
 use super::folder::SparingWriter;
 use super::writer::{FolderWriter, below};
 
-/// An archive may grow to this size, so that a small one cannot keep a node busy for hours.
+/// The largest unpacked size of an archive, so that a small archive cannot keep a node busy for hours.
 const MAX_BYTES: u64 = 8 << 30;
-/// And it may have so many entries.
+/// The most entries in an archive.
 const MAX_ENTRIES: u64 = 1_000_000;
 /// The most bytes in the target of a link in a zip archive.
 const MAX_TARGET: u64 = 4_096;
-/// In a layer, a name that begins so deletes the entry with the rest of the name.
+/// In an image layer, an entry with this prefix deletes the entry that the rest of its name refers to.
 const WHITEOUT: &[u8] = b".wh.";
-/// And this name deletes all that the lower layers have in its folder.
+/// In an image layer, an entry with this name deletes everything that the lower layers have in its folder.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 
-/// Writes archives into one folder, and counts them against the limits together.
+/// Unpacks archives into one folder. The limits on size and entries apply to all of them together.
 pub(super) struct Unpacker {
     writer: FolderWriter,
     /// Whether the archives are layers, with owners, all permission bits and deletions.
@@ -45,7 +45,7 @@ impl Unpacker {
         Ok(Self { writer: FolderWriter::create(folder)?, has_layers, of_layer: BTreeSet::new(), bytes: 0, entries: 0 })
     }
 
-    /// Unpacks an archive. Its first bytes say what kind it is.
+    /// Unpacks an archive, whose format is detected from its first bytes.
     pub fn unpack(&mut self, mut file: File) -> io::Result<()> {
         file.rewind()?;
         let format = ArchiveFormat::of(&file)?;
@@ -67,7 +67,7 @@ impl Unpacker {
             let name = entry.path()?.into_owned();
             self.tar_entry(&name, &mut entry).map_err(|error| in_entry(&name, &error))?;
         }
-        // The checksum of a compressed stream stands at its end.
+        // Read the rest, because the checksum of a compressed stream is at its end.
         io::copy(&mut archive.into_inner().take(1 << 20), &mut io::sink()).map(drop)
     }
 
@@ -81,7 +81,7 @@ impl Unpacker {
             EntryType::Symlink => self.writer.link(&path, &target).map(|()| None)?,
             EntryType::Link => return self.writer.hard_link(&path, &below(&target)?),
             EntryType::XGlobalHeader => return Ok(()),
-            // runc provides the devices.
+            // Devices and pipes in a layer are skipped, because runc provides the devices.
             _ if self.has_layers => return Ok(()),
             _ => {
                 return Err(io::Error::other(
@@ -96,7 +96,7 @@ impl Unpacker {
         }
         let Some(opened) = opened else { return Ok(()) };
         self.set_mode(&opened, header.mode()?, header.entry_type().is_dir())?;
-        // The client's own archives have no times, so their files are as old as their arrival.
+        // The archives that `pando` creates have no modification times, so their files keep the time of unpacking.
         let seconds = header.mtime().ok().filter(|seconds| *seconds > 0 || self.has_layers);
         let time = seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
         time.map_or(Ok(()), |time| opened.set_modified(time))
@@ -124,7 +124,8 @@ impl Unpacker {
         Ok(())
     }
 
-    /// The path of an entry that is to be written. It is `None` for the top folder and for a deletion, which is done here.
+    /// Checks an entry and returns the path to write it to. Returns `None` for the top folder, and for a whiteout,
+    /// whose deletion this function carries out.
     fn admit(&mut self, name: &Path) -> io::Result<Option<PathBuf>> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES {
@@ -165,7 +166,8 @@ impl Unpacker {
         Ok(file)
     }
 
-    /// The node must be able to read its files, and to replace what a folder holds.
+    /// Sets the permissions of an entry. Except in images, it adds the bits that let the node read the files and
+    /// replace the content of folders.
     fn set_mode(&self, opened: &File, mode: u32, is_folder: bool) -> io::Result<()> {
         let mode = if self.has_layers { mode & 0o7777 } else { mode & 0o777 | if is_folder { 0o700 } else { 0o400 } };
         opened.set_permissions(Permissions::from_mode(mode))

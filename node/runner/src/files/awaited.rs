@@ -9,11 +9,11 @@ use pando_protocol::live::LiveRun;
 /// The child and the name of the file for each waiting run.
 type WaitingRuns = BTreeMap<Incarnation, (Path, String)>;
 
-/// The runs that wait for a download. Clones share them.
+/// A shared list of the runs that wait for a download. Clones refer to the same list.
 #[derive(Clone, Default)]
 pub struct AwaitedFiles(Arc<Mutex<WaitingRuns>>);
 
-/// Keeps a run in the list until it is dropped.
+/// Removes a run from the list when it is dropped.
 pub(super) struct AwaitedFile(AwaitedFiles, Incarnation);
 
 impl AwaitedFiles {
@@ -22,7 +22,8 @@ impl AwaitedFiles {
         AwaitedFile(self.clone(), run)
     }
 
-    /// A status for each waiting run at and below a path. Such a run has no process yet that could send its own.
+    /// A status text for each waiting run at and below a path. Such a run has no process yet that could send its own
+    /// status.
     pub fn statuses(&self, below: Option<&Path>) -> Vec<(Incarnation, LiveRun)> {
         let runs = self.runs();
         let asked = runs.iter().filter(|(_, (child, _))| below.is_none_or(|top| child.is_within(top)));

@@ -13,11 +13,11 @@ use super::shared_work::SharedWork;
 use super::web::{self, DOWNLOAD_LIMIT, SILENCE_LIMIT};
 use super::{FileFolder, on_own_thread};
 
-/// The largest download. The cache has room for two, the old and the new version of a program.
+/// The size of the largest download. The cache can hold two of them, such as the old and the new version of a program.
 const MAX_DOWNLOAD: u64 = 2 << 30;
-/// Further downloads wait.
+/// The most downloads that run at once. Further downloads wait.
 const AT_ONCE: usize = 4;
-/// The pauses before further tries, if the failure may pass.
+/// The pauses before the retries after a failure that may be temporary.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 
 #[derive(Clone)]
@@ -81,7 +81,7 @@ fn request(file: Checksum, url: &str, headers: &CheckHeaders, cache: &FileFolder
     Ok(cache.receive(file, body.into_with_config().limit(MAX_DOWNLOAD + 1).reader())?)
 }
 
-/// Messages name only the host, because the rest of a URL may hold a password or a token.
+/// The host of a URL. Error messages name only the host, because the rest of a URL may hold a password or a token.
 fn host(url: &str) -> &str {
     let authority = url.split(['/', '?', '#']).nth(2).unwrap_or_default();
     authority.rsplit('@').next().unwrap_or_default()

@@ -18,7 +18,8 @@ const CACHE_BYTES: u64 = 4 << 30;
 const IN_USE: Duration = Duration::from_secs(60);
 /// A half-written file of this age was left by a crash.
 const ABANDONED: Duration = Duration::from_secs(60 * 60);
-/// Files leave this much of a disk free, or a tenth of a small disk. A voter exits if it cannot write its log.
+/// The disk space that files must leave free, or a tenth of the disk if that is less. A voter exits if it cannot write
+/// its log.
 const RESERVE: u64 = 256 << 20;
 
 /// A folder of files that are named by their checksums. The modification time of a file says when it was last used.
@@ -39,10 +40,7 @@ impl FileFolder {
         Self { path: data.join("files/cache"), capacity: Some(CACHE_BYTES) }
     }
 
-    /// Writes a file and syncs it.
-    ///
-    /// # Errors
-    /// The disk refuses, or is almost full.
+    /// Writes a file and syncs it. Fails if the disk is almost full.
     pub fn put(&self, content: &[u8]) -> io::Result<Checksum> {
         let file = Checksum::of(content);
         self.receive(file, content).map(|()| file)
@@ -68,7 +66,7 @@ impl FileFolder {
         written.inspect_err(|_| _ = fs::remove_file(&partial))
     }
 
-    /// Reads a file. If it is damaged, this deletes it and fails.
+    /// Copies a file to `target`. If the file is damaged, this deletes it and fails.
     pub(super) fn copy_to(&self, file: Checksum, target: &mut impl Write) -> io::Result<()> {
         let path = self.path_of(file);
         copy_checked(file, File::open(&path)?, target).inspect_err(|error| {
@@ -89,7 +87,7 @@ impl FileFolder {
         remove_older(&self.path_of(file), time)
     }
 
-    /// Lists the files, and deletes what a crash has left half written.
+    /// Lists the files, and deletes the half-written ones that a crash has left.
     pub fn list(&self) -> Vec<Checksum> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
@@ -138,7 +136,7 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
     }
 }
 
-/// Refuses if so many more bytes would fill the disk of this file.
+/// Fails if writing this many more bytes would leave too little space on the disk of this file.
 pub(super) fn ensure_room(file: &File, bytes: u64) -> io::Result<()> {
     let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
     let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));

@@ -16,7 +16,7 @@ use super::archive::Unpacker;
 
 /// The most bytes in one of the JSON files of an image.
 const MAX_JSON: u64 = 4 << 20;
-/// An index may lead to another index so many times.
+/// The greatest depth of nested indexes.
 const MAX_INDEXES: usize = 4;
 
 /// The files of one image in its archive. `manifest.json` of `docker save` has this form.
@@ -74,7 +74,8 @@ impl Parts {
         }
     }
 
-    /// The images for this machine. An index also lists those for others, and attestations.
+    /// The images of an index that are built for this machine. An index also lists images for other platforms, and
+    /// attestations.
     fn images_of_index(&self, index: &Path, depth_left: usize) -> io::Result<Vec<ImageFiles>> {
         let (index, mut images): (ImageIndex, _) = (self.json(index)?, Vec::new());
         for entry in &index.manifests {
@@ -105,7 +106,8 @@ impl Parts {
         read.map_err(|error| io::Error::other(format!("its file {name:?} is not valid: {error}")))
     }
 
-    /// `docker save` stores equal layers as links, so a link is followed as long as it stays in the archive.
+    /// Opens a file of the archive. `docker save` stores equal layers as links, so this follows a link if its target is
+    /// inside the archive.
     fn open(&self, name: &Path) -> io::Result<File> {
         let top = self.0.canonicalize()?;
         let path = top.join(name).canonicalize().ok().filter(|path| path.starts_with(&top));

@@ -16,14 +16,15 @@ use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 use super::folder::{FileFolder, SparingWriter, copy_checked};
 use super::writer::{FolderWriter, enter};
 
-/// The name of a file while it is being written.
+/// The temporary name of a file while it is being written.
 const PARTIAL: &str = ".pando-partial";
-/// A pipe in place of a file must not block the node.
+/// The flags for opening a file in a child's folder. They follow no link, and do not block if the child has replaced
+/// the file with a pipe.
 const CAREFUL: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 
 pub(super) struct ChildFolder {
     work: PathBuf,
-    /// The folder below `work`, with a slash in front.
+    /// The child's folder relative to `work`, with a leading slash.
     child: String,
     /// The folder with one list for each child. A list names the files of the child's last start.
     lists: PathBuf,
@@ -41,7 +42,7 @@ impl ChildFolder {
         let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
         if old != new {
             for (checksum, path) in old.lines().filter_map(|line| line.split_once(' ')) {
-                // A file that the child has changed is the child's data now.
+                // A file that the child has changed counts as the child's data, and is not removed.
                 let is_unchanged = || checksum.parse().is_ok_and(|checksum| self.mode_of(path, checksum).is_some());
                 if files.iter().all(|file| file.to != path) && is_unchanged() {
                     _ = self.remove(path, AtFlags::empty());
@@ -64,7 +65,8 @@ impl ChildFolder {
             remove_partial();
             let flags = CAREFUL | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
             let target = File::from(openat(&folder, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
-            // A child with its own user may be running, and must be able to read a file that is reloaded.
+            // Give the file to the owner of the folder. A child with its own user may be running, and must be able to
+            // read a reloaded file.
             let owner = fstat(&folder)?;
             _ = fchown(&target, Some(owner.st_uid), Some(owner.st_gid));
             from.copy_to(file.checksum, &mut SparingWriter(&target))
@@ -102,7 +104,7 @@ impl ChildFolder {
         Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
     }
 
-    /// Creates the folder, for writing packages into it.
+    /// Creates the child's folder, and returns a writer for installing packages in it.
     pub fn writer(&self) -> io::Result<FolderWriter> {
         self.parent("", true).map(|(folder, _)| FolderWriter::of_child(folder))
     }

@@ -84,7 +84,7 @@ impl NodeFiles {
     }
 }
 
-/// What messages call a package.
+/// The name of a package in status and error messages.
 fn name_of(package: &Package) -> &str {
     match package.kind {
         PackageKind::Image => "image",

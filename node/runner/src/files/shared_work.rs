@@ -1,4 +1,4 @@
-//! Long work that several callers may need at once. It is done once, and goes on if they give up.
+//! Runs a long operation once for all callers that need it at the same time. The operation continues if they give up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use super::QUESTION_LIMIT;
 
 type Outcome = Option<Result<(), String>>;
 
-/// The work that is under way, by its key. Clones share it.
+/// The operations in progress, by their key. Clones refer to the same map.
 #[derive(Clone)]
 pub(super) struct SharedWork<K>(Arc<Mutex<BTreeMap<K, watch::Receiver<Outcome>>>>);
 
@@ -21,7 +21,7 @@ impl<K> Default for SharedWork<K> {
 }
 
 impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
-    /// Waits for the work with this key. `work` runs only if none is under way.
+    /// Waits for the operation with this key. `work` runs only if no such operation is in progress.
     pub async fn finish(
         &self,
         key: K,
@@ -32,7 +32,8 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
             Pool::Work.handle().spawn(async move {
                 let result = work.await;
                 if result.is_err() {
-                    // A client that polls must see the failure instead of starting the work again.
+                    // Keep the failure for a while. A client that polls must see it instead of starting the operation
+                    // again.
                     report.send_replace(Some(result.clone()));
                     tokio::time::sleep(QUESTION_LIMIT).await;
                 }

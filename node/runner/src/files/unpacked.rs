@@ -1,7 +1,7 @@
 //! The packages that a node has unpacked, and their copies in the folders of children. All functions block.
 //!
-//! None of this is synced to disk. Instead, the name of an unpacked package includes the boot of the machine, so nothing
-//! counts that a power failure may have cut short.
+//! These files are not synced to disk. Instead, the name of an unpacked package depends on the boot id of the machine,
+//! so the node never uses a package that a power failure may have left incomplete.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::BTreeSet;
@@ -24,11 +24,11 @@ use super::folder::{FileFolder, SparingWriter, ensure_room};
 use super::image;
 use super::writer::{FolderWriter, below};
 
-/// An unpacked package that nothing has used for this long goes when the next one is unpacked.
+/// An unpacked package that was not used for this long is deleted when the next package is unpacked.
 const UNUSED: Duration = Duration::from_secs(60 * 60);
-/// The file in a child's own folder that names its packages, and then all paths that they have brought.
+/// The file in a child's own folder that names its packages, followed by all paths that they have installed.
 const LIST: &str = ".pando-packages";
-/// The most bytes that are read of that file, which the child can change.
+/// The most bytes that are read of [`LIST`], because the child can change that file.
 const MAX_LIST: u64 = 256 << 20;
 
 static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default());
@@ -45,7 +45,7 @@ pub(super) fn renew(folder: &Path) -> bool {
     File::open(folder).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
 }
 
-/// Unpacks the pieces, each from the folder that has it.
+/// Joins the pieces of a package and unpacks it. Each piece comes with the folder that stores it.
 pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], target: &Path) -> io::Result<()> {
     let (all, partial) = (target.parent().unwrap_or(target), target.with_extension("partial"));
     DirBuilder::new().recursive(true).mode(0o700).create(all)?;
@@ -68,7 +68,8 @@ fn remove_unused(all: &Path) {
         let has_container = File::open(folder.join(SETTINGS_FILE))
             .is_ok_and(|settings| flock(settings, FlockOperation::NonBlockingLockExclusive).is_err());
         if used.is_ok_and(|at| at.elapsed().unwrap_or_default() >= UNUSED) && !has_container {
-            // A folder under its own name must be whole.
+            // Rename the folder before deleting it, because a folder with the name of a package must always be
+            // complete.
             let aside = folder.with_extension("removed");
             _ = fs::rename(&folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
         }
@@ -84,7 +85,7 @@ pub(super) fn are_installed(data: &Path, packages: &[Package], child: &mut Folde
     }
 }
 
-/// Removes what earlier packages have brought, and copies these packages into the folder of a child.
+/// Removes the files of earlier packages, and copies these packages into the folder of a child.
 pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWriter) -> io::Result<()> {
     let mut entries = Vec::new();
     for package in packages {
@@ -95,7 +96,7 @@ pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWrite
     for old in earlier_paths(child).iter().rev().filter(|old| !paths.contains(old.as_path())) {
         _ = child.remove(old);
     }
-    // The heading comes last, so an interrupted copy is done again.
+    // The heading is written last, so an interrupted copy is repeated at the next start.
     let (mut list, heading) = (child.file(LIST.as_ref())?, heading(data, packages));
     let names = paths.iter().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
     list.write_all(&Vec::from_iter("-".repeat(heading.len() - 1).bytes().chain([0]).chain(names)))?;
@@ -120,7 +121,7 @@ fn earlier_paths(child: &mut FolderWriter) -> BTreeSet<PathBuf> {
     names.filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok()).collect()
 }
 
-/// Adds all that lies below `from`, each with its path below `to`. A folder comes before its content.
+/// Adds all entries below `from` to `entries`, each with its target path below `to`. A folder comes before its content.
 fn list(from: &Path, to: &Path, entries: &mut Vec<(PathBuf, PathBuf)>) -> io::Result<()> {
     entries.extend(to.file_name().map(|_| (from.to_owned(), to.to_owned())));
     for entry in fs::read_dir(from)? {
@@ -141,7 +142,7 @@ fn copy(from: &Path, to: &Path, child: &mut FolderWriter) -> io::Result<()> {
     }
     let mut target = child.file(to)?;
     ensure_room(&target, metadata.len())?;
-    // The kernel copies, and shares the blocks if the file system can.
+    // `io::copy` lets the kernel do the copy, which shares the blocks if the file system supports that.
     io::copy(&mut File::open(from)?, &mut target)?;
     target.set_modified(metadata.modified()?)?;
     target.set_permissions(metadata.permissions())

@@ -1,4 +1,4 @@
-//! Requests a URL, through the right proxy for each step of its redirects.
+//! Requests a URL, and chooses the proxy again for each redirect.
 
 use std::io;
 use std::time::Duration;
@@ -17,11 +17,12 @@ use super::proxies::{Variables, proxy_for};
 
 /// A server may be silent for this long, before its answer or within it.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(15);
-/// A download that takes longer fails.
+/// The time limit for a whole download.
 pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(10 * 60);
 const MAX_REDIRECTS: usize = 10;
 
-/// The body at a URL. The headers may hold a token, so they do not follow a redirect to another server. This blocks.
+/// Requests a URL and returns its body. This blocks. The headers may hold a token, so they are not sent to another
+/// server after a redirect.
 pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Result<Body, Error> {
     let (mut url, end) = (url.to_owned(), Instant::now() + DOWNLOAD_LIMIT);
     let (mut first_server, none) = (None, CheckHeaders::new());
@@ -39,7 +40,7 @@ pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Resul
     Err(Error::TooManyRedirects)
 }
 
-/// An error that another try would not cure.
+/// An error that a retry would not fix.
 fn unusable(why: impl Into<String>) -> Error {
     Error::Io(io::Error::new(io::ErrorKind::InvalidData, why.into()))
 }
@@ -68,7 +69,8 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
         Some(proxy) if uri.scheme_str() == Some("http") => proxy,
         tunnel => return with_headers(config.proxy(tunnel).build().new_agent().get(uri)).call(),
     };
-    // The library would ask for a tunnel, which proxies allow only to port 443. A plain request goes to the proxy itself.
+    // ureq would ask the proxy for a tunnel, which many proxies allow only to port 443. So a plain HTTP request is sent
+    // to the proxy itself.
     let connector = DefaultConnector::new().chain(WholeUrl(format!("http://{host}")));
     let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
     let (scheme, query) = (proxy.uri().scheme_str().unwrap_or("http"), query_of(uri));
@@ -80,7 +82,8 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
     with_headers(request).header("host", host).call()
 }
 
-/// The header for the `user:password` of a URL, in which signs such as `@` are percent-encoded.
+/// The `Authorization` value for the `user:password` part of a URL, in which characters such as `@` are
+/// percent-encoded.
 fn basic(login: &str) -> String {
     let mut secret: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
     secret.extend((!login.contains(':')).then_some(b':'));
@@ -91,7 +94,8 @@ fn query_of(uri: &Uri) -> String {
     uri.query().map(|query| format!("?{query}")).unwrap_or_default()
 }
 
-/// The URL that a `Location` means (RFC 3986, section 5.2). A password goes along only if the location names no host.
+/// Resolves a `Location` header against the URL of its request (RFC 3986, section 5.2). The password of that URL is
+/// kept only if the location names no host.
 fn joined(base: &Uri, location: &str) -> String {
     let location = location.trim().split('#').next().unwrap_or_default().replace(' ', "%20");
     let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
@@ -122,7 +126,7 @@ struct WholeUrl(String);
 #[derive(Debug)]
 struct ProxyConnection {
     inner: Box<dyn Transport>,
-    /// It is `None` once the request line is sent.
+    /// The origin to insert, or `None` once the request line is sent.
     origin: Option<String>,
 }
 
@@ -172,7 +176,8 @@ mod tests {
 
     use super::*;
 
-    /// Gives these answers, one to each connection. Returns its address, and later the heads of the requests.
+    /// Starts a server that gives one of these answers on each connection. Returns its address, and a thread that
+    /// returns the heads of the requests.
     fn serve(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -15,19 +15,20 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// The most parts in a path. Each level takes a descriptor when the folder is deleted.
+/// The most components in a path. Each level takes a descriptor when the folder is deleted.
 const MAX_DEPTH: usize = 100;
 
-/// A folder, and the means to write below it. Paths are those that [`below`] returns.
+/// Writes entries below one folder. All paths must come from [`below`].
 pub(super) struct FolderWriter {
     root: OwnedFd,
-    /// The folder that was opened last. Most entries lie beside the one before.
+    /// The folder that was opened last. Most entries are in the same folder as the previous entry.
     last: Option<(PathBuf, OwnedFd)>,
-    /// Whether a file may take the place of a folder that is not empty. A child's folder may hold its data.
+    /// Whether a file may replace a folder that is not empty. This is false in a child's own folder, which may hold the
+    /// child's data.
     replaces_folders: bool,
 }
 
-/// A name from an archive as a relative path. A slash in front is dropped, as tar does.
+/// Turns a name from an archive into a relative path. A leading slash is dropped, as tar does.
 pub(super) fn below(name: &Path) -> io::Result<PathBuf> {
     if name.components().any(|part| part == Component::ParentDir) {
         return Err(io::Error::other("its path leaves the folder through .."));
@@ -78,7 +79,7 @@ impl FolderWriter {
         self.replace(path, |above, name| symlinkat(target, above, name))
     }
 
-    /// Gives a file below the folder a second name.
+    /// Creates a hard link to a file below the folder.
     pub fn hard_link(&mut self, path: &Path, first: &Path) -> io::Result<()> {
         let (source, source_name) = self.parent(first, false)?;
         let source = source.try_clone()?;
@@ -151,7 +152,7 @@ pub(super) fn enter(above: &OwnedFd, name: &OsStr, creates: bool) -> io::Result<
     }
 }
 
-/// A path that leads to this very folder, whatever becomes of its name.
+/// A path that refers to this open folder, even if the folder is renamed or replaced.
 fn pinned(folder: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use pando_protocol::ids::NodeName;
 
-/// How many leases were lost for each reason.
+/// The number of lost leases for each reason.
 pub type LeaseLosses = BTreeMap<LeaseLoss, u64>;
 
 /// A reason for the loss of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LeaseLoss {
-    /// The node itself did not run.
+    /// The node itself was paused or got no processor time.
     NodeStalled,
     /// The node could not reach a majority of the voters.
     MajorityUnreachable,
@@ -24,7 +24,7 @@ pub enum LeaseLoss {
     EndedByLeader,
 }
 
-/// What a runner knows at the end of a session.
+/// The facts from which a runner determines why it lost a lease.
 #[derive(Debug)]
 pub struct Circumstances {
     /// The length of a lease.
@@ -37,7 +37,7 @@ pub struct Circumstances {
     pub unreachable: Vec<NodeName>,
     /// The number of all voters.
     pub voters: usize,
-    /// If this node is a voter: its data folder, and the longest recent operation there.
+    /// The data folder and the longest recent operation on its disk, if this node is a voter.
     pub disk: Option<(PathBuf, Duration)>,
 }
 
@@ -59,7 +59,7 @@ impl LeaseLoss {
 }
 
 impl Circumstances {
-    /// The reason, and a sentence for the log that says what to check.
+    /// The reason for the loss, and a sentence for the log that tells the operator what to check.
     pub fn judge(&self) -> (LeaseLoss, String) {
         let Self { lease, pause, ran_out, unreachable, voters, disk } = self;
         if *pause > *lease / 2 {
@@ -76,7 +76,8 @@ impl Circumstances {
             let why = format!("this node could not reach {names}: check those voters and the network");
             return (LeaseLoss::MajorityUnreachable, why);
         }
-        // A pause of the whole node also lengthens the operation that it interrupts.
+        // A pause of the whole node also lengthens the disk operation that it interrupts, so the operation must be much
+        // longer than the pause.
         if let Some((folder, delay)) = disk.as_ref().filter(|(_, delay)| *delay > (*lease / 8).max(*pause * 2)) {
             let why = format!(
                 "no leader answered, and an election waits for the disks of the voters: an operation in {} took \

@@ -20,14 +20,15 @@ use self::splitter::Splitter;
 use super::writer::{LinePart, LogBatch, LogWriter};
 use crate::task_streams::AttachedOutput;
 
-/// How long the report of an ending waits for the last output to be read and written.
+/// How long the report of an exit waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
-/// The same for a run whose output a client waits for. Such a run also waits this long for the disk before it loses lines.
+/// Replaces [`DRAIN_LIMIT`] for a run whose output a client waits for. Such a run also waits this long for the disk
+/// before it loses lines.
 const AWAITED_LIMIT: Duration = Duration::from_secs(5);
-/// Reading continues for so long after that, so that a busy machine loses no lines. Only a process outside the run can
-/// hold the pipes open longer.
+/// Reading continues for this long after the exit was reported, so that a busy machine loses no lines. Only a process
+/// outside the run can hold the pipes open longer.
 const LINGER: Duration = Duration::from_secs(2);
-/// A line that has not ended is written after this time, and so is the count of lost lines.
+/// An unfinished line is written after this time, and so is the count of lost lines.
 const FLUSH_AFTER: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 8 << 10;
 /// The default capacity of a pipe.
@@ -38,7 +39,7 @@ const PIPE_BYTES: usize = 64 << 10;
 pub struct Pipes {
     stdout: Receiver,
     stderr: Receiver,
-    /// The run writes both streams to `stdout`.
+    /// Whether the run writes both streams to `stdout`.
     redirect_stderr: bool,
     is_awaited: bool,
     attached: Option<AttachedOutput>,
@@ -46,9 +47,6 @@ pub struct Pipes {
 
 impl Pipes {
     /// Makes both pipes. The writing ends, standard output first, go to the run.
-    ///
-    /// # Errors
-    /// The process has no descriptors left.
     pub fn make(redirect_stderr: bool) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
@@ -59,7 +57,7 @@ impl Pipes {
         ))
     }
 
-    /// Says whether a client waits for the whole output. That matters more than the speed of the run.
+    /// Sets whether a client waits for the whole output. If so, a slow disk slows the run down instead of losing lines.
     pub fn awaited(self, is_awaited: bool) -> Self {
         Self { is_awaited, ..self }
     }
@@ -77,12 +75,12 @@ impl Pipes {
 
 fn pipe() -> io::Result<(Receiver, OwnedFd)> {
     let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-    // Sets the reading end alone non-blocking: the writing end is a file of its own.
+    // This makes only the reading end non-blocking, because the writing end is a separate open file.
     Ok((Receiver::from_owned_fd(read)?, write))
 }
 
-/// Copies the output of a run into its log. Once `ended` is sent or dropped, it returns the last lines of standard
-/// error as soon as everything is written, but after [`DRAIN_LIMIT`] at the latest.
+/// Copies the output of a run into its log. After `ended` is sent or dropped, it waits until all output is written, but
+/// no longer than [`DRAIN_LIMIT`] or [`AWAITED_LIMIT`]. It then returns the last lines of standard error.
 pub async fn capture(
     pipes: Pipes,
     path: Path,
@@ -120,7 +118,7 @@ struct RunOutput {
     last_errors: watch::Sender<LastLines>,
     is_awaited: bool,
     attached: Option<AttachedOutput>,
-    /// Lost lines that the writer does not know of yet.
+    /// The number of lost lines that were not reported to the writer yet.
     lost: u64,
     lost_at: Option<Instant>,
 }
@@ -137,7 +135,7 @@ impl RunOutput {
         self.report_lost().await;
     }
 
-    /// Returns whether both pipes have ended.
+    /// Reads both pipes, and returns whether both have reached their end.
     async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) -> bool {
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
         let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
@@ -158,7 +156,8 @@ impl RunOutput {
                     let errors = &from_stderr[..length.unwrap_or(0)];
                     stderr_open = !errors.is_empty();
                     self.last_errors.send_modify(|last| last.push(errors));
-                    // The output that led to an error is in its pipe by now, and goes first.
+                    // Standard output that was written before the error is in its pipe by now. Log it first, to keep
+                    // the order.
                     self.drain_stdout(&stdout, &mut from_stdout).await;
                     self.take(true, errors).await;
                 }
@@ -175,7 +174,8 @@ impl RunOutput {
         true
     }
 
-    /// Reads the pipe directly, because the runtime may not have noticed yet that it is readable.
+    /// Reads the waiting standard output directly from the pipe, because the runtime may not have noticed yet that it
+    /// is readable.
     async fn drain_stdout(&mut self, stdout: &Receiver, buffer: &mut [u8]) {
         for _ in 0..PIPE_BYTES / READ_BYTES {
             let length = rustix::io::read(stdout, &mut *buffer).unwrap_or(0);
@@ -193,7 +193,7 @@ impl RunOutput {
         let lines = self.streams[usize::from(is_stderr)].push(bytes);
         self.write(is_stderr, lines).await;
         if bytes.len() == READ_BYTES {
-            // A child that writes without a pause takes turns with the other tasks of this thread.
+            // A child that writes without a pause must not starve the other tasks of this thread.
             tokio::task::yield_now().await;
         }
     }
@@ -221,7 +221,7 @@ impl RunOutput {
         if lines.is_empty() && self.lost == 0 {
             return;
         }
-        // The client of an attached run does not depend on the log.
+        // The client of an attached run gets the output directly, so that run need not wait for the log.
         if self.is_awaited && self.attached.is_none() && self.lost == 0 {
             _ = timeout(AWAITED_LIMIT, self.writer.room()).await;
         }

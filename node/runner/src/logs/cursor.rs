@@ -13,30 +13,31 @@ use pando_protocol::message::LogLine;
 use super::file::{self, BLOCK, LogFile, LogRecord};
 use super::unwritten;
 
-/// The search for a time ends after so many older lines in a row. One is not enough if the clock has been set back.
+/// The backward search for a time ends after this many older lines in a row. One older line is not enough, because the
+/// clock may have been set back.
 const OLDER_LINES: u32 = 1_000;
 
-/// What the user must know about a log besides its lines.
+/// A notice for the user about missing or unreadable parts of a log.
 #[derive(Debug)]
 pub enum LogRemark {
     /// The request reaches back further than the oldest file.
     BeyondRetention,
-    /// So many bytes were deleted before they were read.
+    /// This many bytes were deleted before they were read.
     Overtaken(u64),
     /// The position does not exist any more, and the size of the gap is unknown.
     Removed,
-    /// So many of the newest lines did not reach the disk.
+    /// This many of the newest lines did not reach the disk.
     Unwritten(u64),
     Unreadable(io::Error),
 }
 
-/// A place in one log. It reads up to the end that it saw at the last [`Self::refresh`].
+/// A read position in one log. The cursor reads up to the end that it saw at the last [`Self::refresh`].
 #[derive(Debug, Default)]
 pub struct LogCursor {
     folder: PathBuf,
-    /// `None` is the start of the log.
+    /// The read position. `None` is the start of the log.
     pub position: Option<LogPosition>,
-    /// `None` if there is nothing to read.
+    /// The position up to which the cursor reads, or `None` if there is nothing to read.
     end: Option<LogPosition>,
     /// Inode, length and modification time of the newest file at the last refresh.
     seen: Option<(u64, u64, i64)>,
@@ -46,7 +47,7 @@ pub struct LogCursor {
     block: Vec<u8>,
     /// The index of the position in `block`.
     next: usize,
-    /// The caller takes these.
+    /// The notices for the user, which the caller removes from here.
     pub remarks: Vec<LogRemark>,
 }
 
@@ -55,7 +56,8 @@ impl LogCursor {
         Self { folder, position, ..Self::default() }
     }
 
-    /// Moves before the last `tail` lines that are not older than `since`, and before all lines from `all_from` on.
+    /// Moves the cursor back so that it reads the last `tail` lines that are not older than `since`. If `all_from` is
+    /// set, it also reads all lines from that time on.
     pub fn seek(&mut self, tail: u32, since: Option<Duration>, all_from: Option<Duration>) -> io::Result<()> {
         let files = LogFile::open_all(&self.folder)?;
         self.end = files.last().map(|newest| newest.at(newest.end));
@@ -81,7 +83,7 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Looks for new lines. This takes one system call if there are none.
+    /// Checks for new lines. This takes one system call if there are none.
     pub fn refresh(&mut self) -> io::Result<()> {
         let name = file::name(&self.folder, 0);
         let seen = Some(name.metadata().map_or((0, 0, 0), |file| (file.ino(), file.len(), file.mtime_nsec())));
@@ -91,7 +93,7 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Gives back files and memory. The next read opens the files again.
+    /// Closes the files and frees the buffer. The next read opens the files again.
     pub fn close(&mut self) {
         (self.files, self.block, self.next) = (Vec::new(), Vec::new(), 0);
     }
@@ -179,7 +181,8 @@ impl LogCursor {
             // The file was truncated. Opening it again reports that.
             self.close();
         } else if to < end.offset {
-            // No record is so long. A power failure may leave such a block, and the lines after it still count.
+            // No record is as long as a block, so skip the block. A power failure may leave such garbage, and the lines
+            // after it are still valid.
             self.advance(self.block.len());
         } else if self.files.len() > 1 {
             self.files.remove(0);
@@ -209,7 +212,8 @@ impl LogCursor {
         };
         if let Some(first) = files.iter().rposition(|file| file.contains(position)) {
             let (file, offset) = (&files[first], position.offset);
-            // After a power failure, new lines may have taken the place of those that were read.
+            // The position must be at the start of a record. After a power failure, new lines may have replaced those
+            // that were read.
             if file.start < offset && offset < file.end && file.read(offset - 1, offset)? != b"\n" {
                 self.remarks.push(LogRemark::Removed);
             }
@@ -225,14 +229,14 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Moves on from a position that is gone.
+    /// Moves on from a position that no longer exists, and reports the gap.
     fn skip_to(&mut self, to: LogPosition) {
         if !self.jump(to) {
             self.remarks.push(LogRemark::Removed);
         }
     }
 
-    /// Moves to `to`. If that leaves out a known number of bytes, it reports them and returns true.
+    /// Moves to `to`. If that skips a known number of bytes, it reports them and returns true.
     fn jump(&mut self, to: LogPosition) -> bool {
         let from = self.position.replace(to).filter(|from| from.series == to.series && from.offset < to.offset);
         self.remarks.extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));

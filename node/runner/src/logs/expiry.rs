@@ -6,14 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-/// How long such a log is kept after its last line.
+/// How long the log of a child that no longer runs here is kept after its last line.
 pub const LOGS_KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Removes empty folders below `folder`, and files that were last written before `before` unless their folder is
-/// `alive`. Returns whether nothing is left.
-///
-/// # Errors
-/// An entry cannot be read or removed. The remaining entries stay.
+/// Removes empty folders below `folder`, and files that were last written before `before` unless their folder is in
+/// `alive`. Returns whether `folder` is empty afterwards. It stops at the first error.
 pub fn remove(folder: &Path, alive: &BTreeSet<PathBuf>, before: SystemTime) -> io::Result<bool> {
     let mut is_empty = true;
     for entry in fs::read_dir(folder)? {

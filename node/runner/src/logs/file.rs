@@ -8,8 +8,11 @@
 //!                 └ incarnation; with a plus sign, the line continues in a later record
 //! ```
 //!
-//! A file without a header begins a new series, which is named by a checksum of its first record. Older builds can
-//! read these files too: they skip the header and take the plus sign as part of the number.
+//! Each file is a *segment* of the log. Segments that follow each other without a gap form a chain, and a position
+//! counts the bytes of its chain. The header and [`LogPosition`] call the id of the chain `series`. A file without a
+//! header begins a new chain, whose id is a checksum of its first record.
+//!
+//! Older builds can read these files too. They skip the header, and take the plus sign as part of the number.
 #![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `LogReader`")]
 
 use std::fs::File;
@@ -24,7 +27,7 @@ use super::{LINE_BYTES, LOG_FILE, LOG_FILES};
 
 /// Files are read in blocks of this size. A block holds the longest record.
 pub const BLOCK: u64 = 32 << 10;
-/// So many bytes at the start of a file identify it. They hold the longest header.
+/// The number of bytes at the start of a file that identify it. The longest header fits into them.
 const HEAD: u64 = 64;
 
 /// A stored line, or a part of one.
@@ -60,7 +63,7 @@ impl<'a> LogRecord<'a> {
         bytes.push(b'\n');
     }
 
-    /// Whether this part can be joined with an adjacent part of that run, stream and length.
+    /// Whether this part can be joined with an adjacent part that has the given run, stream and length.
     pub fn joins(&self, incarnation: Incarnation, is_stderr: bool, length: usize) -> bool {
         (self.incarnation, self.is_stderr) == (incarnation, is_stderr) && self.text.len() + length <= LINE_BYTES
     }
@@ -87,9 +90,9 @@ pub fn name(folder: &Path, number: u32) -> PathBuf {
 pub struct LogFile {
     file: File,
     pub series: u32,
-    /// The offset of its first byte in the series.
+    /// The offset of the file's first byte in its chain of segments.
     pub start: u64,
-    /// The offset up to which it is read. At first this is its end at the time of opening.
+    /// The offset up to which the file is read. At first this is the file's end at the time of opening.
     pub end: u64,
 }
 
@@ -117,7 +120,7 @@ impl LogFile {
         let mut files: Vec<Self> = Vec::new();
         for number in 0..LOG_FILES {
             let Some(file) = Self::open(&name(folder, number))? else { continue };
-            // A rotation at this moment shows a file under two names.
+            // A concurrent rotation can show the same file under two names, so skip duplicates.
             if files.iter().all(|newer| newer.series != file.series || newer.start > file.start) {
                 files.insert(0, file);
             }
@@ -133,7 +136,7 @@ impl LogFile {
         position.series == self.series && (self.start..=self.end).contains(&position.offset)
     }
 
-    /// The bytes between two offsets of the series. There are fewer if somebody has truncated the file.
+    /// The bytes between two offsets in the chain of segments. The result is shorter if the file was truncated.
     pub fn read(&self, from: u64, to: u64) -> io::Result<Vec<u8>> {
         (&self.file).seek(SeekFrom::Start(from - self.start))?;
         let mut bytes = Vec::with_capacity((to - from) as usize);

@@ -1,7 +1,7 @@
 //! Reads the logs that a request asks for, and merges them by time. The lines of one log keep their order.
 //!
-//! The reader works in rounds. A round reads each log up to the end that it had when the round began. A follower begins
-//! a new round after each one, and finds the logs of new children then.
+//! The reader works in rounds. A round reads each log up to the end that it had when the round began. If the request
+//! has `follow`, a new round begins after each one, and also finds the logs of new children.
 #![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `LogReader`")]
 
 use std::cmp::Reverse;
@@ -17,13 +17,13 @@ use pando_protocol::logs::LogRequest;
 use super::cursor::{LogCursor, LogRemark};
 use super::log_folder;
 
-/// So many logs keep their files open and a block in memory. The others are opened again for each turn.
+/// The most logs that keep their files open and a block in memory. The other logs are opened again for each read.
 const OPEN_LOGS: usize = 16;
-/// The memory that the lines of one block take.
+/// The memory that the lines of one block may take.
 const BLOCK_BYTES: usize = 64 << 10;
-/// How often a follower looks for new lines.
+/// How often a reader that follows checks for new lines.
 const POLL: Duration = Duration::from_millis(50);
-/// Each log makes that pause longer, so that following a large tree stays cheap.
+/// Each log adds this much to [`POLL`], so that following a large tree stays cheap.
 const POLL_PER_LOG: Duration = Duration::from_micros(500);
 
 /// Reads logs from old to new, one block at a time. All its calls block the thread.
@@ -41,10 +41,8 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Finds the first line of each log. The first item is [`PeerItem::Start`].
-    ///
-    /// # Errors
-    /// The folders of the logs cannot be listed. A log that cannot be read becomes a [`PeerItem::Missing`].
+    /// Finds the first line to read in each log. The first item is [`PeerItem::Start`]. Fails if the folders of the
+    /// logs cannot be listed. A log that cannot be read gives a [`PeerItem::Missing`] instead of an error.
     pub fn open(data: &FilePath, node: NodeName, mut request: LogRequest) -> io::Result<Self> {
         let (tail, all_from, resumed) = match request.options.resume.take() {
             Some(mut resume) => (resume.tail, Some(resume.began), resume.positions.remove(&node)),
@@ -66,15 +64,12 @@ impl LogReader {
         Ok(reader)
     }
 
-    /// How long a follower should wait if there are no lines. It is `None` if the request does not follow.
+    /// How long the caller should wait if there are no new lines, or `None` if the request does not follow the logs.
     pub fn poll_interval(&self) -> Option<Duration> {
         self.request.follow.then(|| POLL + POLL_PER_LOG * self.logs.len() as u32)
     }
 
     /// The next items, at least one. `None` means that there are no more for now.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub fn next_block(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         if self.request.follow && self.waiting.is_empty() {
             self.begin_round()?;
@@ -142,7 +137,7 @@ impl LogReader {
         Ok(())
     }
 
-    /// Lets a log wait for its next turn, unless it has no more lines or its `last_step` has failed.
+    /// Queues a log for its next read, unless it has no more lines or its `last_step` has failed.
     fn queue(&mut self, index: usize, last_step: io::Result<()>) {
         let cursor = &mut self.logs[index].1;
         match last_step.and_then(|()| cursor.next_time()) {

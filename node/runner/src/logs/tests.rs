@@ -12,7 +12,7 @@ use super::expiry::LOGS_KEPT_FOR;
 use super::writer::{LinePart, LogBatch, LogWriter};
 use super::*;
 
-/// Lines that end with a backslash continue.
+/// A batch with these lines. A line that ends with a backslash is a part that continues.
 fn batch(lines: &[&str]) -> LogBatch {
     let part = |line: &&str| LinePart { bytes: line.trim_end_matches('\\').into(), continues: line.ends_with('\\') };
     let (path, lines) = ("/shop/web".parse().unwrap(), lines.iter().map(part).collect());
@@ -192,7 +192,7 @@ async fn lost_lines_are_counted_and_reported_when_writing_works_again() {
     let (data, writer) = start(1 << 20);
     let folder = data.path().join("logs/shop/web");
     fs::create_dir_all(&folder).unwrap();
-    // A folder in the place of the file, as a disk that refuses.
+    // A folder in place of the log file makes the write fail, like a broken disk.
     fs::create_dir(folder.join(LOG_FILE)).unwrap();
     write(&writer, batch(&["lost", "lost too"])).await;
     fs::remove_dir(folder.join(LOG_FILE)).unwrap();

@@ -1,7 +1,7 @@
 //! Counts lost lines until the loss can be noted in the log itself.
 //!
-//! A full disk does not take that note either, so readers learn of the loss here. The counts are keyed by the folder of
-//! the log and shared by the whole process, as the folders are.
+//! A full disk cannot store that note either, so readers learn of the loss from this module. The counts are keyed by
+//! the folder of the log, and are global to the process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub fn count(folder: &Path) -> u64 {
     counts().get(folder).copied().unwrap_or(0)
 }
 
-/// Records that the log now notes the loss of so many lines.
+/// Subtracts lost lines from the count, after the log itself has noted their loss.
 pub fn subtract(folder: &Path, lines: u64) {
     if let Some(count) = counts().get_mut(folder) {
         *count = count.saturating_sub(lines);

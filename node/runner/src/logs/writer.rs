@@ -1,4 +1,5 @@
-//! Writes the output of all children on one thread, so that a full or hanging disk holds up no child and no lease.
+//! Writes the output of all children on one thread, so that a full or hanging disk blocks neither a child nor the
+//! lease.
 //!
 //! ```text
 //!   capture ── lines ──► bounded queue ──► thread ──► <data>/logs/…/output.log
@@ -25,10 +26,11 @@ use super::expiry::{self, LOGS_KEPT_FOR};
 use super::file::{self, LogFile, LogRecord};
 use super::{LOG_FILES, log_folder, unwritten};
 
-/// Batches that wait for the disk. Each comes from one read of a pipe. They take some 30 MiB if the disk hangs and the
-/// children write only empty lines, and far less otherwise.
+/// The most batches that wait for the disk. Each comes from one read of a pipe. They take about 30 MiB if the disk
+/// hangs and the children write only empty lines, and far less otherwise.
 const WAITING_BATCHES: usize = 128;
-/// How long a burst of output waits for room before lines are dropped. A child notices no more than a full pipe.
+/// How long a batch waits for space in the queue before its lines are dropped. The child notices only that its pipe is
+/// full.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// A line of a child, or a part of one.
@@ -68,9 +70,6 @@ enum LogJob {
 
 impl LogWriter {
     /// Starts the thread. A file is rotated at `file_bytes`, by default [`super::LOG_FILE_BYTES`].
-    ///
-    /// # Errors
-    /// No thread can be started.
     #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
     pub fn start(disk: Disk, file_bytes: u64) -> io::Result<Self> {
         let (queue, mut jobs) = channel(WAITING_BATCHES);
@@ -96,11 +95,10 @@ impl LogWriter {
         (Self { queue, data }, jobs)
     }
 
-    /// Queues lines. It waits a moment for room unless lines were lost just before, because a disk that stays behind
-    /// must not slow the child down.
+    /// Queues lines, and waits a moment if the queue is full. It does not wait if lines were lost just before, because
+    /// a disk that stays too slow must not slow the child down.
     ///
-    /// # Errors
-    /// The disk is behind. The error is the number of lost lines, including those that were lost before.
+    /// If the queue stays full, the error is the number of lost lines, including those that were lost before.
     pub async fn write(&self, batch: LogBatch) -> Result<(), u64> {
         let patience = if batch.lost > 0 { Duration::ZERO } else { PATIENCE };
         let Ok(Ok(room)) = timeout(patience, self.queue.reserve()).await else {
@@ -110,7 +108,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns when the queue has room. The caller needs a deadline, because a disk may hang.
+    /// Waits until the queue has space. The caller needs a deadline, because a disk may hang.
     pub async fn room(&self) {
         _ = self.queue.reserve().await;
     }
@@ -120,7 +118,7 @@ impl LogWriter {
         unwritten::add(log_folder(&self.data, path), lines);
     }
 
-    /// Removes logs older than [`LOGS_KEPT_FOR`], except those of `running`. It does nothing if the disk is behind.
+    /// Removes logs older than [`LOGS_KEPT_FOR`], except those of `running`. It does nothing if the queue is full.
     pub fn remove_old(&self, running: BTreeSet<Path>) {
         _ = self.queue.try_send(LogJob::RemoveOld(running));
     }
@@ -196,7 +194,7 @@ impl LogThread {
             rotate(folder)?;
             (newest, length) = (open_newest(folder)?, 0);
         } else if length > 0 && newest.read_at(&mut last, length - 1)? == 1 && last != *b"\n" {
-            // A crash has left half a record, which must not swallow the next one.
+            // A crash has left an incomplete record. End its line, so that the next record stays readable.
             bytes.insert(0, b'\n');
         }
         // A batch is written completely or not at all, so that the count of lost lines is right.

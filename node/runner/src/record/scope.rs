@@ -1,22 +1,22 @@
-//! Where a node runs: what must be the same before a free lock and a clean sweep prove that nothing of a former node process is
-//! left.
+//! Identifies where a node process runs. A free lock and an empty sweep prove that an earlier node process has left no
+//! children only if both processes have the same scope.
 //!
-//! A data folder can be copied, or restored on another machine, while the machine that it came from runs on. Then the copy's
-//! lock is free, and no process of that folder is found, and both say nothing.
+//! A data folder can be copied, or restored on another machine, while the original node keeps running. The lock of the
+//! copy is then free, and a sweep finds no process, but neither fact proves anything.
 //!
-//! | compared | because |
+//! | Compared | Reason |
 //! | --- | --- |
-//! | the boot | locks and processes are those of one running kernel |
-//! | the lock file, by device and inode | a copy of it is another lock, which nobody ever held |
-//! | the PID namespace | a sweep finds only what its own namespace holds. Its number is used again only when it is gone |
-//! | the user | a sweep finds only what it may look into |
+//! | The boot id | Locks and processes exist only within one running kernel. |
+//! | The device and inode of the lock file | A copy of the file is another lock, which the original node never held. |
+//! | The PID namespace | A sweep sees only its own namespace. A namespace's number is reused only after it is gone. |
+//! | The user | A sweep finds only the processes that its user may inspect. |
 //!
-//! A restarted container is a new PID namespace. From inside nobody can tell whether the old one is gone, so nothing is proven,
-//! and the lease decides.
+//! A restarted container has a new PID namespace. The node inside cannot tell whether the old namespace is gone, so it
+//! has no proof, and the old session ends only with its lease.
 //!
-//! **A new boot of the same machine** proves that everything is gone, without a lock and a sweep. It counts as the same machine
-//! where both were outside any container, `/etc/machine-id` is there and the same, and the lock file has the same inode. That
-//! assumes that no two machines share a machine id: whoever clones a disk must give the clone a new one.
+//! **A new boot of the same machine** proves that all processes are gone, without a lock or a sweep. The machine counts
+//! as the same if both processes ran outside any container, `/etc/machine-id` exists and is equal, and the lock file
+//! has the same inode. This assumes that no two machines share a machine id, so a cloned disk must get a new one.
 #![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 
 use std::os::unix::fs::MetadataExt;
@@ -25,12 +25,12 @@ use std::{fs, io};
 
 use pando_node_guard::GuardLock;
 
-/// The number of the first PID namespace of every kernel.
+/// The inode number of the initial PID namespace, which is the same on every kernel.
 pub(crate) const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
-/// What stands for a machine without an id.
+/// The text that the record stores for a machine without an id.
 const NO_MACHINE: &str = "-";
 
-/// Where a node process runs.
+/// The boot, lock file, PID namespace, user and machine of a node process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessScope {
     boot: String,
@@ -42,10 +42,7 @@ pub struct ProcessScope {
 }
 
 impl ProcessScope {
-    /// The place of this process, which holds this lock.
-    ///
-    /// # Errors
-    /// Where `/proc` or the lock file cannot be read.
+    /// The scope of this process, which holds this lock.
     pub fn here(lock: &GuardLock) -> io::Result<Self> {
         let lock = lock.metadata()?;
         let machine = fs::read_to_string("/etc/machine-id").ok().map(|id| id.trim().to_owned());
@@ -59,8 +56,8 @@ impl ProcessScope {
         })
     }
 
-    /// Whether a node process that is here, holds the lock and found nothing of the folder, knows that nothing is left of one
-    /// that was at `former`.
+    /// Whether a node process in this scope can prove that an earlier one in the scope `former` has left no processes.
+    /// It must hold the lock, and its sweep must have found nothing.
     pub fn proves_over(&self, former: &Self) -> bool {
         let Self { boot, device, inode, pid_namespace, user, machine } = self;
         if *boot == former.boot {
@@ -68,11 +65,11 @@ impl ProcessScope {
                 == (&former.device, &former.inode, &former.pid_namespace, &former.user);
         }
         let outside_containers = [*pid_namespace, former.pid_namespace] == [FIRST_PID_NAMESPACE; 2];
-        // The number of a device may change from boot to boot.
+        // The device is not compared, because its number may change from boot to boot.
         outside_containers && machine.is_some() && *machine == former.machine && *inode == former.inode
     }
 
-    /// As one word, for [`Self::from_str`].
+    /// Encodes the scope as a text without spaces, which [`Self::from_str`] parses.
     pub fn to_word(&self) -> String {
         let Self { boot, device, inode, pid_namespace, user, machine } = self;
         let machine = machine.as_deref().unwrap_or(NO_MACHINE);
@@ -101,7 +98,8 @@ impl FromStr for ProcessScope {
     }
 }
 
-/// An image may hold an empty one, or the word *uninitialized*, until its first boot.
+/// Whether the text is a valid machine id. Until its first boot, a disk image may have an empty file or the text
+/// `uninitialized`.
 fn is_machine_id(text: &str) -> bool {
     text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -15,9 +15,9 @@ use crate::error::{RunnerError, Silence};
 use crate::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 use crate::voters::assignments::Assignments;
 
-/// The report of a restart may be delayed by the child's backoff delay, divided by this.
+/// The report of a restart may be delayed by the child's backoff delay divided by this number.
 const START_REPORTED_WITHIN: u32 = 4;
-/// The report of a restart is never delayed by more than this.
+/// The longest delay for the report of a restart.
 const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
 
 impl<P: Processes> Runner<P> {
@@ -39,7 +39,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Does the same as [`Self::act`]. It looks only at the runs that changed, if all others are known to be in order.
+    /// Works like [`Self::act`], but compares only the runs that changed if all others are known to match the desired
+    /// state.
     pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
         let SessionState::Held(session) = &mut self.state else { return };
         let changed = &changes.changed;
@@ -62,8 +63,8 @@ impl<P: Processes> Runner<P> {
         for action in actions {
             match action {
                 Action::Start(wanted) => {
-                    // This run starts only after the log shows that the session was begun. Any observation shows that,
-                    // so send an empty one.
+                    // Such a run starts only after the log shows that the runner has begun the session. Any observation
+                    // shows that, so send an empty one.
                     if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_spoken() {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);
@@ -136,8 +137,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// The guard stops a run for its `stop_after`. The cluster must learn that before the exit, or it would count a
-    /// crash.
+    /// Reports that the guard is stopping a run that has reached its `stop_after`. The cluster must learn that before
+    /// the exit, or it would count a crash.
     fn overdue(&mut self, incarnation: Incarnation) {
         let Some(path) = self.runs().path_of(incarnation).cloned() else { return };
         tracing::warn!(%path, %incarnation, "the lease was not renewed within stop_after: the guard stops this child");

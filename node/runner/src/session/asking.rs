@@ -1,7 +1,7 @@
-//! How a session is got: asked for, granted and begun, or declined.
+//! Requests a session, and then either begins or declines the granted one.
 //!
-//! A lease counts from the request. On slow disks, little or nothing of it is left when the grant arrives. The runner
-//! then beats first, and begins the session with the lease of the first answered beat.
+//! A lease counts from the time of the request. On slow disks, little or nothing of it is left when the grant arrives.
+//! The runner then sends beats first, and begins the session with the lease of the first answered beat.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::lease::{Lease, SentBeat};
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::Heard;
 
-/// The runner accepts a late grant for so many earlier nonces. Each of them lasts half a lease.
+/// The number of earlier nonces for which the runner still accepts a late grant. The runner uses each nonce for half a
+/// lease.
 const EARLIER_NONCES: usize = 256;
 
 /// The state of a runner that asks for a session.
@@ -26,7 +27,8 @@ pub(super) struct PendingSession {
     first: Option<BootTime>,
     /// If the last session may still have processes, the runner does not ask before this time.
     not_before: BootTime,
-    /// In that case it also waits for the guard to answer a call after this one, which proves that they got SIGKILL.
+    /// If the last session may still have processes, the runner also waits for the guard to answer a ping with a higher
+    /// number than this. That answer proves that the processes got SIGKILL.
     after_call: u64,
     /// The nonces that were replaced before anything was granted for them.
     earlier: VecDeque<u64>,
@@ -37,9 +39,10 @@ pub(super) struct PendingSession {
 struct LateGrant {
     nonce: u64,
     id: SessionId,
-    /// Numbers the beats. It allows nothing until one is answered, and the grant is declined if it ends before that.
+    /// A provisional lease that numbers the beats. No run starts until a beat is answered. If this lease ends first,
+    /// the runner declines the grant.
     lease: Lease,
-    /// The orders that have arrived meanwhile. The leader does not repeat them.
+    /// The desired states that have arrived for this session before it began. The leader does not repeat them.
     orders: Vec<Heard>,
 }
 
@@ -50,7 +53,7 @@ impl PendingSession {
     }
 
     /// Asks for the next session as soon as the processes of the last one are gone. Without that proof it asks from
-    /// `not_before` on, provided that the guard has answered a call after `after_call`.
+    /// `not_before` on, provided that the guard has answered a ping with a higher number than `after_call`.
     pub(super) fn after_session(nonce: u64, not_before: BootTime, after_call: u64) -> Self {
         Self { nonce, first: None, not_before, after_call, earlier: VecDeque::new(), late: None }
     }
@@ -84,7 +87,8 @@ impl<P: Processes> Runner<P> {
         self.voters.say(&RunnerWord::Ask(request));
     }
 
-    /// Beats for a late grant, or declines it if no answer has come for a lease. Returns whether it has sent a beat.
+    /// Sends a beat for a late grant, or declines the grant if no answer has come for a whole lease. Returns whether it
+    /// has sent a beat.
     fn beat_for_late_grant(&mut self, now: BootTime) -> bool {
         let SessionState::Asking(asking) = &mut self.state else { return false };
         if let Some(late) = asking.late.take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some()) {
@@ -118,8 +122,8 @@ impl<P: Processes> Runner<P> {
         Ok(None)
     }
 
-    /// Begins a session that was granted in time, and beats for one that was granted late. A node that shuts down
-    /// declines both.
+    /// Begins a session that was granted in time, or starts to send beats for one that was granted late. A node that
+    /// shuts down declines both.
     pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
         let now = self.processes.now();
         if let SessionState::Asking(asking) = &mut self.state
@@ -128,7 +132,8 @@ impl<P: Processes> Runner<P> {
             && self.newest_begun < Some(id)
         {
             asking.earlier.remove(position);
-            // Only an answer to a beat that was sent after this moment renews a lease.
+            // An answer renews a lease only if its beat was sent after the lease began. So the lease begins just before
+            // the first beat.
             let lease = Lease::granted(self.pace.lease, now.minus(Duration::from_millis(1)));
             asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
             self.beat_for_late_grant(now);
@@ -148,7 +153,7 @@ impl<P: Processes> Runner<P> {
     }
 
     fn begin(&mut self, id: SessionId, lease: Lease) {
-        // The runs of a session that was replaced without its end would never be stopped.
+        // If a held session were replaced without being ended, its runs would never be stopped.
         assert!(matches!(self.state, SessionState::Asking(_)), "{id} begins while another session is held");
         debug_assert!(self.leaves_since.is_none(), "{id} begins during a shutdown");
         // The next node process needs this record to prove that the session is over. Starts and adoptions wait until it
@@ -165,14 +170,14 @@ impl<P: Processes> Runner<P> {
         self.beat();
     }
 
-    /// The write of the record has ended. Adoptions and starts may follow.
+    /// Handles the completed write of the session record. Adoptions and starts may follow now.
     pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
         saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
         self.say_kept();
         Ok(())
     }
 
-    /// Records that all children were stopped in order.
+    /// Records on disk that the shutdown has stopped all children.
     pub(super) async fn record_stop(&mut self) {
         let Some(session) = self.left_under else { return };
         self.record.stop(session);
@@ -181,12 +186,12 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Reports that nothing runs under a session, and that nothing ever will. The session was granted too late, or
-    /// during a shutdown. Otherwise its assigned children would wait for a whole lease, and then count as lost. The
-    /// report is sent once. If it is lost, the lease ends the session.
+    /// Declines a session that was granted too late, or during a shutdown. The runner reports that it will never run
+    /// anything under it. Otherwise the children assigned to it would wait for a whole lease, and then count as lost.
+    /// The report is sent once. If it is lost, the session ends with its lease.
     fn decline(&mut self, nonce: u64, id: SessionId) {
         if self.newest_begun >= Some(id) {
-            return; // Told again of a session that was begun.
+            return; // The grant repeats a session that was already begun.
         }
         if let SessionState::Asking(asking) = &mut self.state {
             // The session must never begin, even if it is granted once more.

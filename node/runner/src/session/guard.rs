@@ -40,14 +40,16 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Returns the message that the guard has failed to send in time, if any. `input` has just woken the runner.
+    /// Checks whether the guard has missed an answer or a fence, and returns that failure. `input` has just woken the
+    /// runner.
     pub(super) fn silence(&mut self, input: &RunnerInput) -> Option<Silence> {
         let now = self.processes.now();
         // A guard that continues after a pause sends several messages, and the overdue answer may be the last of them.
         if self.guard.is_silent(now) && !matches!(input, RunnerInput::Child(_)) {
             return Some(Silence::Unanswered(self.guard.patience()));
         }
-        // Only if the timer has woken the runner, no event waits to be read.
+        // The timer has the lowest priority. So if it has woken the runner, no unread event can contain the report of
+        // the fence.
         if matches!(input, RunnerInput::Time) && self.guard.fence_is_overdue(now) {
             return Some(Silence::Unfenced);
         }

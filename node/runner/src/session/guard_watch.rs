@@ -1,13 +1,13 @@
 //! Detects a guard that hangs. This is pure arithmetic on the boot clock.
 //!
-//! The guard must confirm each new kill time, and answer each *call*, which is a ping. Calls continue during a network
-//! outage. A node that is cut off gets no new kill times, and that is when it depends on its guard most.
+//! The guard must confirm each new kill time, and answer each ping. Pings continue during a network outage, because a
+//! node that is cut off gets no new kill times, and depends on its guard most at that time.
 //!
 //! The guard handles messages in order. So the report of a start shows that it is still working through the messages
-//! before a call.
+//! before a ping.
 //!
-//! A node that was paused may find its lease over before it has read the report of the fence. The guard then still owes
-//! that report, and has much less time for it than for other answers.
+//! A node that was paused may find its lease over before it has read the report of the fence. The guard must then still
+//! deliver that report, and has much less time for it than for other answers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,20 +17,20 @@ use pando_protocol::ids::SessionId;
 
 use crate::lease::FENCE_PATIENCE;
 
-/// The node looks this often for an owed fence, spread over [`FENCE_PATIENCE`]. It counts looks instead of time, so
-/// that a further pause of the node costs the guard only one of them.
+/// The number of checks for the report of a fence, spread over [`FENCE_PATIENCE`]. The node counts checks instead of
+/// time, so that a further pause of the node costs the guard only one of them.
 const FENCE_LOOKS: u32 = 10;
 
-/// The answers that the guard owes, and since when.
+/// The answers that the node expects from the guard, and since when it has been waiting for them.
 #[derive(Debug)]
 pub struct GuardWatch {
     /// The longest time that the guard may take for an answer.
     patience: Duration,
     /// A longer gap between two checks means that the node itself was paused.
     pause: Duration,
-    /// Since when the newest kill time has been unconfirmed.
+    /// The time since which the newest kill time has been unconfirmed.
     unconfirmed_since: Option<BootTime>,
-    /// The unanswered calls, oldest first. `patience` bounds their number.
+    /// The number and send time of each unanswered ping, oldest first. The timeout bounds the length of this queue.
     calls: VecDeque<(u64, BootTime)>,
     called: u64,
     answered: u64,
@@ -39,7 +39,7 @@ pub struct GuardWatch {
     fence: Option<OwedFence>,
 }
 
-/// The fence of a session whose lease has run out, until the guard reports it.
+/// A session whose lease has run out, and whose fence the guard has not reported yet.
 #[derive(Debug)]
 struct OwedFence {
     session: SessionId,
@@ -63,14 +63,14 @@ impl GuardWatch {
         }
     }
 
-    /// Notes a new call, and returns its number.
+    /// Notes a new ping, and returns its number.
     pub fn call(&mut self, now: BootTime) -> u64 {
         self.called += 1;
         self.calls.push_back((self.called, now));
         self.called
     }
 
-    /// Notes the answer to a call. It also answers all earlier calls, because the guard reads in order.
+    /// Notes the answer to a ping. It also answers all earlier pings, because the guard reads in order.
     pub fn answered(&mut self, number: u64) {
         self.answered = self.answered.max(number);
         while self.calls.front().is_some_and(|(call, _)| *call <= number) {
@@ -78,18 +78,19 @@ impl GuardWatch {
         }
     }
 
-    /// Notes that the guard has started a run, and gives it a full `patience` again. On an overloaded machine it may
-    /// need long for a queue of starts. That is safe, because it checks the kill time before each of them.
+    /// Notes that the guard has started a run, and restarts its timeouts. On an overloaded machine, the guard may need
+    /// a long time for a queue of starts. That is safe, because it checks the kill time before each start.
     pub fn started(&mut self, now: BootTime) {
         self.owe_since(now);
     }
 
-    /// The number of the newest call.
+    /// The number of the newest ping.
     pub fn called(&self) -> u64 {
         self.called
     }
 
-    /// Whether the guard has answered a call after `call`. If so, it has also handled all messages between the two.
+    /// Whether the guard has answered a ping with a higher number than `ping`. If so, it has also handled all messages
+    /// between the two pings.
     pub fn has_answered_after(&self, call: u64) -> bool {
         self.answered > call
     }
@@ -110,7 +111,7 @@ impl GuardWatch {
     }
 
     /// Whether an answer is overdue. The node must then exit, because nothing may be left to fence its children. If the
-    /// node itself was paused, the answer may just be unread, so the time starts again.
+    /// node itself was paused, the answer may just be unread, so the timeout starts again.
     pub fn is_silent(&mut self, now: BootTime) -> bool {
         let paused = now.since(self.judged) > self.pause;
         self.judged = now;
@@ -136,7 +137,8 @@ impl GuardWatch {
         self.fence.as_ref().map(|fence| fence.next_look)
     }
 
-    /// Whether the guard has had its time for an owed fence. The caller must have read all events that were waiting.
+    /// Whether the time for the expected report of a fence is over. The caller must have read all events that were
+    /// waiting.
     pub fn fence_is_overdue(&mut self, now: BootTime) -> bool {
         let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_look) else { return false };
         fence.looks += 1;
@@ -160,7 +162,7 @@ mod tests {
         BootTime::after_boot(Duration::from_millis(ms))
     }
 
-    /// Judges every 100 ms from `from` on, and says when the guard was found silent, before `until`.
+    /// Checks every 100 ms between `from` and `until`, and returns when the guard was first found silent.
     fn silent(watch: &mut GuardWatch, from: u64, until: u64) -> Option<u64> {
         (from..until).step_by(100).find(|ms| watch.is_silent(at(*ms)))
     }

@@ -17,13 +17,13 @@ const REQUESTS_WAITING: usize = 64;
 /// A summary of the runner's session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// The current session. Without one, only kept children may run.
+    /// The current session. Without one, only children that survive a disconnect may run.
     pub session: Option<SessionId>,
-    /// How many children have a process here, as of the last beat.
+    /// The number of children that had a process on this node at the last beat.
     pub children: usize,
     /// The greatest age of the lease at any beat of the last minute.
     pub lease_age: Option<Duration>,
-    /// The leases that this process has lost.
+    /// The number of leases that this process has lost, by reason.
     pub losses: LeaseLosses,
 }
 
@@ -55,10 +55,8 @@ impl RunnerHandle {
         self.presence.borrow().clone()
     }
 
-    /// Sends a signal to the child at `path`.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::NotFound`] if that child does not run on this node. Other errors come from the kernel.
+    /// Sends a signal to the child at `path`. Fails with [`io::ErrorKind::NotFound`] if that child does not run on this
+    /// node.
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
         let (reply, answer) = oneshot::channel();
         _ = self.requests.send(SignalRequest { path, signal, reply }).await;

@@ -28,11 +28,11 @@ pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(2);
 /// The progress of a shutdown under a session.
 pub(super) struct ShutdownProgress {
     since: BootTime,
-    /// The number of the observation `Leaving`.
+    /// The observation number of `Leaving`.
     said: u64,
     /// Whether the runner has stopped all children by itself, because no leader answered or time ran out.
     stops_alone: bool,
-    /// When the last child was found stopped.
+    /// When the runner first found that all children had stopped.
     at_rest: Option<BootTime>,
     said_left: bool,
     /// Whether the runner has killed the children that did not stop in time.
@@ -57,7 +57,8 @@ impl<P: Processes> Runner<P> {
         });
     }
 
-    /// During a shutdown, tells the cluster that the run was stopped. The service manager has signalled it directly.
+    /// During a shutdown, reports that a run was stopped and did not crash. The service manager has signalled the run
+    /// directly.
     pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
         if self.leaves_since.is_some() && self.runs().state_of(incarnation) == Some(Local::Running) {
             self.observe(Observation::Stopping { path: path.clone(), incarnation });
@@ -73,7 +74,8 @@ impl<P: Processes> Runner<P> {
         let took = now.since(leaving.since);
         let patience = self.pace.lease / 2;
         let is_unheard = took >= patience && session.outbox.holds(leaving.said);
-        // The newest answered beat was sent a lease before the end of the lease.
+        // The newest answered beat was sent one lease length before the end of the lease, so this is the age of that
+        // beat.
         let is_unanswered = now.plus(self.pace.lease).since(session.lease.end()) >= patience;
         if leaving.stops_alone || !(is_unheard || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
             return;
@@ -88,7 +90,7 @@ impl<P: Processes> Runner<P> {
         for (path, incarnation, state) in session.runs.alive() {
             if state == Local::Running {
                 session.runs.stopping(incarnation);
-                // This must precede the exit, or the cluster would think that the child ended by itself.
+                // This report must precede the exit, or the cluster would think that the child ended by itself.
                 session.observe(&self.voters, now, Observation::Stopping { path, incarnation });
                 self.processes.order(ChildOrder::Stop(incarnation));
             }
@@ -131,8 +133,8 @@ impl<P: Processes> Runner<P> {
         false
     }
 
-    /// Stops the kept runs of a node that has no session, each with its grace period, and returns whether they are
-    /// gone. The next process of this node proves that to the cluster.
+    /// Stops the surviving runs of a node that has no session, each with its grace period. Returns whether they are
+    /// gone or the time is up. The next process of this node proves to the cluster that they are gone.
     fn has_left_unheard(&mut self, now: BootTime) -> bool {
         let Some(since) = self.leaves_since else { return false };
         self.processes.hurry();

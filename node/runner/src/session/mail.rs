@@ -19,8 +19,8 @@ use crate::worker::state::shortened;
 
 /// The most settlements in one observation.
 const BATCH: usize = 1_000;
-/// The most bytes of replies and errors in one observation, unless a single one is larger. Even the largest effects
-/// fill only half of a frame.
+/// The most bytes of replies and errors in one observation, unless a single settlement is larger. Even the largest
+/// settlement fills only half of a frame.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Above this many unconfirmed bytes, the runner stops reading from its workers until half are confirmed. Results that
@@ -60,7 +60,8 @@ impl SessionMail {
         hands
     }
 
-    /// Notes the version of the rules. It never falls, but a former leader may name an older one.
+    /// Notes the version of the rules. The cluster's version never falls, but a former leader may still report an older
+    /// one.
     pub(super) fn learn_rules(&mut self, rules: u32) {
         self.rules = self.rules.max(rules);
     }
@@ -132,7 +133,7 @@ fn fit_to_old_rules(word: &mut Word) {
 }
 
 impl<P: Processes> Runner<P> {
-    /// Takes the settlements of a worker. They are dropped if its session is over.
+    /// Queues the settlements of a worker for the leader. They are dropped if the worker's session is over.
     pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };

@@ -16,8 +16,9 @@ impl<P: Processes> Runner<P> {
     /// Runs once in each beat period. It requests a session, or sends a beat and repeats the overdue observations.
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
-        // A renewal takes the call along, so that the guard wakes up only once. Without renewals the calls must go on.
-        // If beats are rare, a call one beat later would find a hung guard only when the lease has ended.
+        // Each renewal is sent together with a ping, so that the guard wakes up only once. Without a renewal, this beat
+        // must send the ping. If beats are rare, it always sends one, because a later ping would detect a hung guard
+        // only after the end of the lease.
         let may_skip_call = self.pace.beat <= self.pace.lease / 8;
         if !(std::mem::take(&mut self.was_renewed) && may_skip_call) {
             self.processes.order(ChildOrder::CallGuard(self.guard.call(now)));
@@ -91,8 +92,8 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         let SessionState::Held(session) = &mut self.state else { return Ok(()) };
-        // Only these two messages show who leads. A former leader may still confirm an observation, and deliveries use
-        // a stream of their own.
+        // Only `Answer` and `Desired` show which voter leads. A former leader may still confirm an observation, and
+        // deliveries use a stream of their own.
         if matches!(message, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
             session.follow(&self.voters, &voter);
         }
@@ -137,7 +138,7 @@ impl<P: Processes> Runner<P> {
             | LeaderWord::Over { .. }
             | LeaderWord::Desired(_)
             | LeaderWord::Hands { .. } => {}
-            LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // Put together where it is read.
+            LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // The stream's reader has already assembled these.
             LeaderWord::Granted { .. }
             | LeaderWord::Refused { .. }
             | LeaderWord::Members(_)
@@ -184,11 +185,11 @@ impl HeldSession {
         }
     }
 
-    /// Sends an observation, and returns its number. An observation about a kept run waits until the adoption was
+    /// Sends an observation, and returns its number. An observation about a surviving run waits until the adoption was
     /// reported, and the result is then 0.
     ///
-    /// While the leader answers, only it gets the observation. A new leader gets all unconfirmed ones as soon as it
-    /// shows itself.
+    /// While the leader answers, only the leader gets the observation. A new leader gets all unconfirmed observations
+    /// as soon as the runner learns of it.
     pub(super) fn observe(&mut self, voters: &Voters, now: BootTime, observation: Observation) -> u64 {
         if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
             return 0;
@@ -232,8 +233,8 @@ impl HeldSession {
 
     /// The leader. Returns `None` if it is unknown, or has been silent for so long that another voter may lead.
     fn leads(&self, now: BootTime) -> Option<&NodeName> {
-        // Late answers count until the lease is in danger. If all runners sent their beats to all voters because the
-        // leader is slow, an overload would feed itself.
+        // A leader that answers late still counts as the leader until the lease is in danger. If all runners sent their
+        // beats to all voters because the leader is slow, that would make an overload worse.
         let age = self.lease.age(now);
         let silence = self.renewed_at.map_or(age, |at| now.since(at));
         self.leader.as_ref().filter(|_| silence < self.patience && age < self.patience * 3)
@@ -263,8 +264,8 @@ impl HeldSession {
     }
 }
 
-/// Once in this many beats, all voters get the beat and the session. An earlier message may have been lost, and the
-/// next leader should already know the session.
+/// Once in this many beats, all voters get the beat and [`RunnerWord::Holds`]. An earlier message may have been lost,
+/// and the next leader should already know the session.
 const ALL_HEAR_EVERY: u64 = 25;
 
 fn is_large(observation: &Observation) -> bool {

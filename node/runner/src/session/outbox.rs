@@ -9,11 +9,13 @@ use pando_protocol::session::Observation;
 
 /// The most observations that one beat sends again, so that they do not crowd out the beats.
 const SAID_AT_ONCE: usize = 256;
-/// Results get [`TRAVEL`] more time for each so many bytes that are unconfirmed. Copies would only fill a thin link.
+/// The timeout for sending settlements again grows by [`TRAVEL`] for each block of this many unconfirmed bytes. Early
+/// copies would only fill a slow link.
 const TRAVEL_BYTES: usize = 64 << 10;
-/// The time in which those bytes reach the leader and the other voters over links of 10 Mbit/s.
+/// The time in which [`TRAVEL_BYTES`] reach the leader and the other voters over links of 10 Mbit/s.
 const TRAVEL: Duration = Duration::from_millis(250);
-/// That time doubles with each repetition, up to this limit. A new stream or another leader gets the results at once.
+/// The upper limit for the extra timeout of settlements, which doubles with each repetition. A new stream or a new
+/// leader gets the settlements at once.
 const LONGEST_TRAVEL: Duration = Duration::from_secs(20);
 
 /// The numbered observations that the cluster has not confirmed.
@@ -29,9 +31,9 @@ pub struct Outbox {
 struct SentObservation {
     number: u64,
     observation: Observation,
-    /// When it was last sent.
+    /// When the observation was last sent.
     at: BootTime,
-    /// How often it was sent again.
+    /// The number of times that the observation was sent again.
     repeats: u32,
 }
 

@@ -1,4 +1,5 @@
-//! Ends a session. The guard kills its processes, except for the kept runs, which the next session adopts.
+//! Ends a session. The guard kills its processes, except for the runs that survive a disconnect. The next session
+//! adopts those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::lease::loss::Circumstances;
 use crate::messages::{ChildOrder, Processes};
 
 /// The runner waits this long for the processes of an old session to be gone. It then requests a new session without
-/// that proof, if the guard answers. In that case the processes have got SIGKILL, and only the kernel holds them up.
+/// that proof, if the guard answers. In that case the processes have got SIGKILL, and only the kernel delays their end.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 
 impl<P: Processes> Runner<P> {
@@ -22,7 +23,7 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &self.state else { return };
         let now = self.processes.now();
         if session.lease.is_over(now) {
-            // A report of the fence would have ended the session already.
+            // The guard has not reported its fence yet, because that report would have ended the session already.
             self.guard.expect_fence(session.id, now);
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
@@ -34,7 +35,8 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         let (not_before, after_call) = (now.plus(LINGER_LIMIT), self.guard.called());
         let asking = PendingSession::after_session((self.dice)(), not_before, after_call);
-        // The session needs no kill time any more. The answer to the next call proves that the guard has ended it.
+        // The session needs no kill time any more. The answer to the next ping proves that the guard has ended the
+        // session.
         self.guard.settled_kill_time();
         if let SessionState::Held(session) = std::mem::replace(&mut self.state, SessionState::Asking(asking)) {
             self.processes.order(ChildOrder::EndSession(session.id));
@@ -42,7 +44,7 @@ impl<P: Processes> Runner<P> {
                 self.note_loss(&session);
             }
             self.lingering.insert(session.id);
-            // Further results of these workers are dropped, so there is no reason to hold them back.
+            // Further results of these workers are dropped, so the runner can resume reading from them.
             if session.mail.is_holding_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
@@ -63,7 +65,7 @@ impl<P: Processes> Runner<P> {
         *self.losses.entry(reason).or_default() += 1;
     }
 
-    /// Reports which kept runs this session adopts, as soon as all other processes of the older sessions are gone.
+    /// Reports which surviving runs this session adopts, as soon as all other processes of the older sessions are gone.
     pub(super) fn say_kept(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
@@ -77,7 +79,7 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// All sessions under which the cluster may count a run that this process started, and that may not have ended.
+    /// The current session, and all older ones to which the cluster may still assign a run that this process started.
     pub(super) fn own_sessions(&self) -> Vec<SessionId> {
         let mut sessions = self.left();
         if let SessionState::Held(session) = &self.state {

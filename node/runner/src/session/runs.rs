@@ -20,13 +20,14 @@ use self::cut_off::{LocalHealth, RestartMemory};
 #[derive(Debug, Default)]
 pub struct SessionRuns {
     runs: BTreeMap<Incarnation, SessionRun>,
-    /// The runs that may still wait for their start. This index spares a scan of all runs.
+    /// The runs that may still wait for their start. This index avoids a scan of all runs.
     delayed: BTreeSet<Incarnation>,
     /// How the last run of each path ended.
     exits: BTreeMap<Path, LastExit>,
     /// The log index of the newest desired state that the runner has acted on.
     acted_on: u64,
-    /// The runs that the cluster may have given up. Their paths, ports and slots are taken until they have ended.
+    /// The orphaned runs, which still exist here although the cluster may have given them up. Their paths, ports and
+    /// slots are taken until they have ended.
     strays: BTreeSet<Incarnation>,
     health: LocalHealth,
     /// The capacity of the node.
@@ -37,9 +38,9 @@ pub struct SessionRuns {
 #[derive(Debug)]
 struct LastExit {
     incarnation: Incarnation,
-    /// When it ended. The delay before the next run counts from this time.
+    /// When the run ended. The delay before the next run counts from this time.
     at: Instant,
-    /// Its last lines of standard error. If the next run ends with the same lines, they are not sent again.
+    /// The run's last lines of standard error. If the next run ends with the same lines, they are not sent again.
     stderr: Option<String>,
 }
 
@@ -48,20 +49,20 @@ struct SessionRun {
     path: Path,
     /// The previous run of the child, if that also ran on this node.
     after: Option<Incarnation>,
-    /// The backoff delay before its start.
+    /// The backoff delay before the start.
     delay: Duration,
     state: Local,
-    /// Its newest spec; `None` if the run never starts.
+    /// The newest spec, or `None` if the run will never start.
     spec: Option<Arc<ProcessSpec>>,
-    /// Whether it outlives its session.
+    /// Whether the run survives the end of its session.
     outlives: Outlives,
     restarts: RestartMemory,
-    /// The time and the order for its start, while it waits.
+    /// The start time and the assignment, while the run waits for its start.
     start: Option<(Instant, Wanted)>,
 }
 
 /// A start begins this long before its delay is over. Creating the reaper and the process takes at least that long, and
-/// so did noticing the last exit. The program therefore still waits for the full delay.
+/// so did noticing the last exit. The time between the two programs is therefore still the full delay.
 const STARTS_TAKE: Duration = Duration::from_millis(1);
 
 impl SessionRun {
@@ -127,8 +128,8 @@ impl SessionRuns {
         self.exits.retain(|path, _| paths.contains(path));
     }
 
-    /// Plans the start of a run. Its delay counts from the exit of the previous run if that was here, and else from
-    /// `now`.
+    /// Schedules the start of a run. Its delay counts from the exit of the previous run if that ran on this node, and
+    /// otherwise from `now`.
     pub fn take_up(&mut self, wanted: Wanted, now: Instant) {
         let due = match (&wanted.after, self.exits.get(&wanted.path)) {
             (Some(after), Some(last)) if last.incarnation == *after => {
@@ -147,14 +148,14 @@ impl SessionRuns {
         );
     }
 
-    /// The spec by which a run is to be stopped, if the order to stop it names a signal and a grace period.
+    /// The spec to use for stopping a run, if the stop order brings its own signal and grace period.
     pub fn spec_for_stop(&self, ending: &Ending) -> Option<Arc<ProcessSpec>> {
         let (stop_signal, shutdown) = ending.stop?;
         let spec = self.runs.get(&ending.incarnation)?.spec.as_deref()?.clone();
         Some(Arc::new(ProcessSpec { stop_signal, shutdown, ..spec }))
     }
 
-    /// Takes over the specs of `desired`, and returns the running processes whose spec has changed.
+    /// Stores the specs of `desired`, and returns the running processes whose spec has changed.
     pub fn adapt<'d>(&mut self, desired: &'d Desired) -> Vec<&'d Wanted> {
         let mut changed = Vec::new();
         for wanted in &desired.run {
@@ -172,7 +173,8 @@ impl SessionRuns {
         changed
     }
 
-    /// When the next start is due. `with_kept` includes the runs that need the session to be in the log.
+    /// When the next start is due. Runs that need the log to show that the session was begun count only if `with_kept`
+    /// is true.
     pub fn next_start(&self, with_kept: bool) -> Option<Instant> {
         let taken = self.taken_by_strays();
         let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
@@ -231,8 +233,9 @@ impl SessionRuns {
         true
     }
 
-    /// Forgets all runs that do not outlive the session. A kept run stays if it is alive, if it may restart without a
-    /// session, or if it has ended and is in `unreported`. Any desired state of the next session counts as new.
+    /// Forgets all runs that do not survive the session. A surviving run stays if it is alive, if it may restart
+    /// without a session, or if it has ended and is in `unreported`. Any desired state of the next session counts as
+    /// new.
     pub fn retain_kept(&mut self, unreported: &BTreeSet<Incarnation>) {
         self.acted_on = 0;
         let taken = self.taken_by_strays();
@@ -272,7 +275,7 @@ impl SessionRuns {
         self.runs.get(&number).map(|held| held.state)
     }
 
-    /// The child of a run.
+    /// The path of a run's child.
     pub fn path_of(&self, number: Incarnation) -> Option<&Path> {
         self.runs.get(&number).map(|held| &held.path)
     }

@@ -1,7 +1,8 @@
-//! Carries *kept* runs from one session to the next. A run is kept if its `on_disconnect` is not `"stop"`.
+//! Carries *surviving* runs from one session to the next. A run survives a disconnect if its `on_disconnect` is not
+//! `"stop"`.
 //!
 //! ```text
-//!   Held(s1) ── s1 is over ──► Kept ── s2 is granted ──► Held(s2) with an Adoption ── Kept{s1} is applied ──► Held(s2)
+//!   Held(s1) ── s1 is over ──► Asking ── s2 is granted ──► Held(s2) with an Adoption ── it is applied ──► Held(s2)
 //! ```
 //!
 //! The new session first reports which runs it adopts, and only then what happened to them. Until the cluster has
@@ -22,19 +23,20 @@ use super::runs::SessionRuns;
 /// crash loop needs no more memory in a longer outage.
 const RESTARTS_KEPT: usize = 16;
 
-/// The kept runs while the runner has no session.
+/// The runs that have survived a session, while the runner has no new one.
 #[derive(Debug, Default)]
 pub struct SurvivingRuns {
-    /// The kept runs, including ended ones whose end the cluster may not know.
+    /// The surviving runs, including ended ones whose exit the cluster may not know.
     pub runs: SessionRuns,
-    /// The observations about them that the cluster may not have, in order.
+    /// The observations about these runs that the cluster may not have, in order.
     unreported: Vec<Observation>,
-    /// The ended sessions under which the cluster may still count these runs.
+    /// The ended sessions to which the cluster may still assign these runs.
     sessions: BTreeSet<SessionId>,
 }
 
 impl SurvivingRuns {
-    /// Collects the kept runs of a session that is over. `unconfirmed` holds its unconfirmed observations.
+    /// Collects the surviving runs of a session that is over. `unconfirmed` holds the session's unconfirmed
+    /// observations.
     pub fn of(
         session: SessionId,
         mut runs: SessionRuns,
@@ -55,12 +57,12 @@ impl SurvivingRuns {
         Self { runs, unreported, sessions }
     }
 
-    /// The ended sessions under which the cluster may still count a kept run.
+    /// The ended sessions to which the cluster may still assign a surviving run.
     pub fn sessions(&self) -> &BTreeSet<SessionId> {
         &self.sessions
     }
 
-    /// Stores an observation about a kept run for the next session.
+    /// Stores an observation about a surviving run for the next session.
     pub fn note(&mut self, mut observation: Observation) {
         let run = run_of(&observation).map(|(_, incarnation)| incarnation);
         let is_about_it = |earlier: &Observation| run_of(earlier).map(|(_, incarnation)| incarnation) == run;
@@ -99,14 +101,15 @@ impl SurvivingRuns {
     }
 }
 
-/// The kept runs that a session takes over from older ones. It exists until the cluster has applied the report.
+/// The surviving runs that a session takes over from older sessions. This value exists until the cluster has applied
+/// the report of the adoption.
 #[derive(Debug)]
 pub struct Adoption {
     sessions: BTreeSet<SessionId>,
     runs: BTreeMap<Incarnation, Path>,
-    /// The observations about these runs that wait for the report.
+    /// The observations about these runs that must wait until the adoption is reported.
     unreported: Vec<Observation>,
-    /// The observation number of the report, once it is sent.
+    /// The observation number of the adoption's report, once it is sent.
     said: Option<u64>,
 }
 
@@ -126,8 +129,9 @@ impl Adoption {
         waits
     }
 
-    /// Returns the report, followed by the stored observations. Returns nothing if the report was sent before, or if
-    /// other processes of the older sessions may still run. The caller must then call [`Self::said`].
+    /// Returns the report of the adoption, followed by the stored observations. The caller must then call
+    /// [`Self::set_report_number`]. Returns nothing if the report was sent before, or if other processes of the older
+    /// sessions may still run.
     pub fn take_reports(&mut self, lingering: &BTreeSet<SessionId>) -> Vec<Observation> {
         if self.said.is_some() || !self.sessions.is_disjoint(lingering) {
             return Vec::new();
@@ -149,7 +153,7 @@ impl Adoption {
         self.said = Some(number);
     }
 
-    /// Whether the report is among the observations up to `through`.
+    /// Whether the report of the adoption is among the observations up to `through`.
     pub fn is_applied(&self, through: u64) -> bool {
         self.said.is_some_and(|said| said <= through)
     }

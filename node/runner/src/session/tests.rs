@@ -1,4 +1,4 @@
-//! The runner's loop on virtual time, between a leader and processes that the test plays.
+//! Tests of the runner's loop on virtual time, with a simulated leader and simulated processes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +45,7 @@ enum Order {
     Limit(u64, SessionId, Duration),
 }
 
-/// The processes of a node, and their guard.
+/// The simulated processes of a node, and their guard.
 struct Played {
     orders: Arc<Mutex<Vec<Order>>>,
     events: mpsc::Sender<ChildEvent>,
@@ -54,16 +54,16 @@ struct Played {
     began: Instant,
 }
 
-/// What the guard does. Nothing is ever gone but by the word of the test.
+/// The behavior of the simulated guard. It reports a session as gone only if the test sends that event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Guard {
-    /// Confirms, answers and fences.
+    /// The guard confirms kill times, answers pings and fences.
     Works,
-    /// Confirms and answers, and forgets to kill.
+    /// The guard confirms kill times and answers pings, but never fences.
     Forgets,
-    /// Answers calls, and confirms no kill time.
+    /// The guard answers pings, but confirms no kill time.
     Ignores,
-    /// Does nothing any more.
+    /// The guard does nothing.
     Hangs,
 }
 
@@ -124,7 +124,7 @@ impl Processes for Played {
 
 struct World {
     messages: mpsc::Receiver<RunnerWord>,
-    /// What another voter is told, which does not lead.
+    /// The messages that a follower receives.
     beside: mpsc::Receiver<RunnerWord>,
     heard: mpsc::Sender<Heard>,
     events: mpsc::Sender<ChildEvent>,
@@ -178,7 +178,7 @@ fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut Worl
     });
 }
 
-/// Numbers that differ, as dice are taken to.
+/// Returns a different number each time, in place of a random nonce.
 fn another() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -252,7 +252,8 @@ impl World {
         self.tell(LeaderWord::Desired(Desired { session, index, run, end })).await;
     }
 
-    /// The next word that is no beat and no word of what is held; beats are answered on the way.
+    /// The runner's next message other than `Beat`, `Holds` and `Build`. Beats are answered meanwhile, if `answers` is
+    /// set.
     async fn message(&mut self) -> RunnerWord {
         loop {
             match self.messages.recv().await.expect("the runner has ended") {
@@ -265,7 +266,7 @@ impl World {
         }
     }
 
-    /// The session and the number of the next beat, which is not answered.
+    /// The session and the number of the next beat. This does not answer the beat.
     async fn next_beat(&mut self) -> (SessionId, u64) {
         loop {
             if let RunnerWord::Beat { session, number, .. } = self.messages.recv().await.expect("the runner has ended")
@@ -298,7 +299,7 @@ impl World {
         self.tell(LeaderWord::Granted { nonce: request.nonce, session }).await;
     }
 
-    /// [`FIRST`] is granted, and these run under it.
+    /// Grants [`FIRST`], and starts these runs under it.
     async fn runs(&mut self, numbers: &[u64]) {
         self.grant(FIRST).await;
         self.desire(FIRST, 5, numbers.iter().copied().map(wanted).collect(), vec![]).await;
@@ -306,7 +307,7 @@ impl World {
         assert_eq!(self.orders(), numbers.iter().copied().map(Order::Start).collect::<Vec<_>>());
     }
 
-    /// It is told to go, and says so.
+    /// Asks the runner to shut down, and expects its report `Leaving`.
     async fn tell_to_go(&mut self) {
         self.stop.cancel();
         assert_eq!(self.observed().await.2, Observation::Leaving);
@@ -319,7 +320,7 @@ impl World {
         }
     }
 
-    /// Plays for this long; what is said but beats comes back.
+    /// Lets this much time pass, and returns the messages that the runner has sent, except for beats.
     async fn pass(&mut self, time: Duration) -> Vec<RunnerWord> {
         let until = Instant::now() + time;
         let mut messages = Vec::new();
@@ -338,7 +339,8 @@ impl World {
         tokio::time::timeout(Duration::from_secs(60), running).await.expect("it does not end").unwrap()
     }
 
-    /// Nothing is left of what its guard ran: what it says of the guard.
+    /// Reports that the guard and all its processes are gone, and returns the failure of the guard that the runner ends
+    /// with.
     async fn ends_without_guard(&mut self) -> Silence {
         self.happens(ChildEvent::GuardLost { nothing_left: true }).await;
         match self.ended().await {

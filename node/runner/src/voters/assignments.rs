@@ -5,19 +5,19 @@ use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::session::{Desired, DesiredChanges};
 use pando_supervision::desired::{Assignment, gather};
 
-/// What should run and end here. Cheap to clone.
+/// The runs that should run or end on this node. The value is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Assignments(OrdMap<Incarnation, Assignment>);
 
 impl Assignments {
-    /// Those of a whole desired state.
+    /// The assignments of a whole desired state.
     pub fn of(desired: &Desired) -> Self {
         let mut all = Self::default();
         all.put(desired);
         all
     }
 
-    /// Goes on to the next state.
+    /// Applies the changes that lead to the next desired state.
     pub fn change(&mut self, changes: &DesiredChanges) {
         for gone in &changes.gone {
             self.0.remove(gone);
@@ -25,12 +25,12 @@ impl Assignments {
         self.put(&changes.changed);
     }
 
-    /// How many runs are named.
+    /// The number of runs that the desired state names.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// All of them, as the leader would have sent them.
+    /// The whole desired state, as the leader would have sent it.
     pub fn whole(&self, session: SessionId, index: u64) -> Desired {
         let mut desired = gather(session, index, self.0.values().cloned());
         desired.run.sort_by(|a, b| a.path.cmp(&b.path));
@@ -46,7 +46,7 @@ impl Assignments {
     }
 }
 
-/// Lets the workers of a pool share one copy of their spec again, after each has come with its own.
+/// Lets the workers of a pool share one copy of their spec, because decoding gives each worker its own copy.
 pub fn share_specs(desired: &mut Desired) {
     for at in 1..desired.run.len() {
         if desired.run[at].spec == desired.run[at - 1].spec {

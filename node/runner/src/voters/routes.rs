@@ -19,7 +19,7 @@ use super::{REDIAL, Stream, VoterLink};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     Direct,
-    /// Through the voter with this name and address.
+    /// A detour through the voter with this name and address.
     Via(NodeName, String),
 }
 
@@ -46,7 +46,7 @@ impl VoterLink {
         self.peers.connection(Lane::Session, name, address, self.dial).await
     }
 
-    /// Opens the stream of beats through whichever other voter is the quickest.
+    /// Opens the lease stream on a detour, through the other voter that answers first.
     pub(super) async fn find_detour(&self) -> Option<(Route, Stream)> {
         let identity = self.peers.identity();
         let mut others = self.directory.voters();
@@ -59,7 +59,7 @@ impl VoterLink {
         select_ok(tries).await.ok().map(|(found, _)| found)
     }
 
-    /// Waits until another route is better than this one, and opens the stream of beats on it.
+    /// Waits until another route is better than this one, and opens the lease stream on it.
     pub(super) async fn better_route(&self, route: &Route) -> (Route, Stream) {
         loop {
             let better = match route {
@@ -76,7 +76,8 @@ impl VoterLink {
         }
     }
 
-    /// A link that is only slow acknowledges something before a detour over two links can be open, and is kept.
+    /// Waits until beats on the direct link go unacknowledged, and then opens a detour. It discards the detour if the
+    /// direct link has acknowledged a packet meanwhile, because that link is then only slow.
     async fn around_silence(&self) -> Option<(Route, Stream)> {
         self.silence.notified().await;
         let Ok(connection) = self.first_hop(&Route::Direct).await else { return self.find_detour().await };
@@ -95,8 +96,9 @@ impl VoterLink {
         }
     }
 
-    /// Acknowledgements say nothing about the second hop of a detour. So this tries the whole way after each beat, and
-    /// returns another detour if that opens first although it began later. A follower gets few beats, and thus few tries.
+    /// Returns another detour if the current one is broken. Acknowledgements say nothing about the second hop of a
+    /// detour. So after each beat, this opens a test stream on the current route, and a little later searches for
+    /// another detour. The other detour wins if it opens first. A follower gets few beats, so it causes few such tests.
     async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
         loop {
             sleep(self.dial / 4).await;
@@ -122,7 +124,8 @@ impl VoterLink {
                 self.unacknowledged.store(0, Ordering::Relaxed);
                 since = Instant::now();
             } else if since.elapsed() >= self.dial / 2 {
-                // QUIC would end the connection only after the lease has run out.
+                // Start the search for a detour now, because QUIC would end the connection only after the lease has run
+                // out.
                 self.silence.notify_waiters();
             }
         }

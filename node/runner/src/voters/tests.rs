@@ -1,4 +1,4 @@
-//! Streams to a voter that the test plays, over QUIC.
+//! Tests of the streams to a simulated voter, over real QUIC.
 
 use pando_node_host::transport::IncomingStream;
 use pando_node_host::transport::fixture::{Cluster, LIMIT};
@@ -15,7 +15,7 @@ fn beat() -> RunnerWord {
     RunnerWord::Beat { session: SESSION, number: 7, answered: 6, answered_age: Duration::ZERO }
 }
 
-/// Large enough that a few of them are more than a stream takes before it is read.
+/// An observation so large that a few of them fill the flow-control window of a stream.
 fn settled(number: u64) -> RunnerWord {
     let message = Word::Done { reply: Some(vec![0; 2 << 20].into()) };
     let observation = Observation::Settled(vec![Settlement { hand: number, word: message }]);
@@ -40,7 +40,7 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     assert_eq!([session.channel, lease.channel, mail.channel], [Channel::Session, Channel::Lease, Channel::Mail]);
     assert!(matches!(timeout(LIMIT, heard.recv()).await, Ok(Some(Heard::Connected(_)))));
 
-    // More than a stream's window, and the test reads nothing of it.
+    // These messages exceed the window of the stream, and the test reads none of them.
     (1..=16).for_each(|number| voters.say(&settled(number)));
     let blocked = async {
         while !voters.idle().is_empty() {
@@ -51,7 +51,8 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     voters.say(&beat());
     assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
 
-    // The stream that is full one way is read the other way, and what another one is full of leaves answers alone.
+    // The runner still reads a stream whose other direction is blocked. A flood on the mail stream does not block the
+    // answers to beats.
     let flood = LeaderWord::Applied { session: SESSION, through: 1 };
     session.writer.send(&LeaderWord::Over { session: SESSION }).await.unwrap();
     let next = timeout(LIMIT, heard.recv()).await.expect("a word on a stream that is blocked the other way");

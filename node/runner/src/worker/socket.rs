@@ -1,6 +1,7 @@
-//! The sockets of workers: one a run, in a folder that only the node's user may enter, gone with the run.
+//! The sockets of workers. Each run has its own, in a folder that only the node's user may enter. The socket is removed
+//! when the run ends.
 //!
-//! A socket has a name in a file system, so the disk threads make and remove it.
+//! A socket has a name in a file system, so the disk threads create and remove it.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -14,11 +15,11 @@ use pando_node_host::threads::DiskThreads;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Most bytes of a socket's path: what the kernel takes, without the zero at its end.
+/// The most bytes that the kernel accepts in the path of a socket, without the final NUL.
 const MAX_SOCKET_PATH: usize = 107;
-/// Characters of a socket's name.
+/// The number of characters in a socket's name.
 const NAME: usize = 16;
-/// A run has one connection.
+/// The listen backlog. A run has only one connection.
 const BACKLOG: i32 = 1;
 
 /// The folder of all sockets of a node.
@@ -28,12 +29,11 @@ pub struct SocketFolder {
 }
 
 impl SocketFolder {
-    /// Below the data folder, or where its path is too long, in the folder for temporary files under a name that belongs to this
-    /// data folder. What a former node process left in it is removed: whoever calls this holds the lock of the data folder.
-    /// It blocks on the disk.
+    /// Creates the folder for sockets inside the data folder. If that path would be too long for a socket, it uses the
+    /// folder for temporary files, with a name that depends on the mark. It fails if another user owns the folder.
     ///
-    /// # Errors
-    /// It cannot be made, or it is somebody else's.
+    /// This removes the sockets of an earlier node process, so the caller must hold the lock of the data folder. It
+    /// blocks on the disk.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub fn open(data: &Path, mark: &str) -> io::Result<Self> {
         let data = std::path::absolute(data)?;
@@ -49,27 +49,21 @@ impl SocketFolder {
         Ok(Self { path })
     }
 
-    /// Makes the socket of a run, under a name that nobody guesses. The socket belongs to the caller's runtime.
-    ///
-    /// # Errors
-    /// The folder is gone, its path is too long, or no descriptor is left.
+    /// Creates the socket of a run, under a random name. The socket belongs to the caller's runtime.
     pub async fn listen(&self, disk: &Disk) -> io::Result<WorkerSocket> {
         let path = self.path.join(format!("{:0NAME$x}", rand::random::<u64>()));
         WorkerSocket::register(disk.run(|| bind(path)).await?)
     }
 
-    /// Makes the socket of a run with another user, who may not be able to reach the data folder. The reaper gives the
-    /// socket to that user.
-    ///
-    /// # Errors
-    /// `/tmp` cannot be written, or no descriptor is left.
+    /// Creates the socket in `/tmp` for a run with another user, who may not be able to reach the data folder. The
+    /// reaper makes that user the owner of the socket.
     pub async fn listen_for_other_user() -> io::Result<WorkerSocket> {
         let path = PathBuf::from(format!("/tmp/pando-{:032x}", rand::random::<u128>()));
         WorkerSocket::register(DiskThreads::Small.run(|| bind(path)).await?)
     }
 }
 
-/// Nobody can connect before the socket listens, and by then only its owner may.
+/// Creates a listening socket. It restricts the permissions before `listen`, so only the owner can ever connect.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 fn bind(path: PathBuf) -> io::Result<(OwnedFd, SocketName)> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -81,7 +75,7 @@ fn bind(path: PathBuf) -> io::Result<(OwnedFd, SocketName)> {
     Ok((socket, name))
 }
 
-/// Takes over a folder that is there: our own, and nobody else's to enter.
+/// Reuses an existing folder if the node's user owns it. Denies other users access to it, and removes the old sockets.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 fn claim(path: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
@@ -96,7 +90,7 @@ fn claim(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The socket of a run, until its worker is there. Dropped, it is gone.
+/// The listening socket of a run, until its worker connects. Dropping it removes the socket.
 #[derive(Debug)]
 pub struct WorkerSocket {
     listener: UnixListener,
@@ -127,7 +121,7 @@ impl Drop for SocketName {
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
-        // It may be gone already with the data folder.
+        // The file may already have been deleted together with the data folder.
         DiskThreads::Small.detach(|| _ = fs::remove_file(path));
     }
 }

@@ -1,4 +1,5 @@
-//! The node's side of the worker protocol: the messages of one run, and its timeouts. It has no IO and no clock.
+//! The node's side of the worker protocol, for one run. It tracks the run's messages and timeouts, and has no I/O and
+//! no clock.
 //!
 //! ```text
 //!   new   ──► waiting ── a line ──► given ── started ──► started ── done, failed, returned ──► settled
@@ -6,7 +7,7 @@
 //!                                     └─ none started: idle ┘
 //! ```
 //!
-//! It decides when a run must be killed. The run table does the killing.
+//! This module decides when a run must be killed, and the table of runs kills it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -22,103 +23,107 @@ use crate::messages::{KillReason, Remains};
 
 /// Lines are written together up to this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// Messages that were settled last and are still known by their ids: as many as one line may settle, and more than are worked on.
+/// The number of recently settled messages whose ids are remembered. It is as many as one line may settle, and more
+/// than a worker usually handles at once.
 const SETTLED_KNOWN: usize = 1_000;
-/// What was delivered ahead to a quick worker goes back where it still waits after so long, so that others get it: 20 times what the worker
-/// should have taken.
+/// The cluster delivers messages beyond the prefetch to a fast worker. If such a message still waits after this time,
+/// it returns to the mailbox for other workers. The time is 20 times what the worker should have needed.
 const AHEAD_PATIENCE: Duration = Duration::from_millis(500);
 /// If a worker in a pool settles nothing for this long, all messages that wait for it go back to the mailbox.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
-/// The number of bytes of a refused line that are quoted in the cause of an ending.
+/// The number of bytes of a refused line that are quoted in the cause of an exit.
 const QUOTED_BYTES: usize = 120;
-/// A process that dies closes its socket a moment before its death is heard of. One that lives on after this has closed it.
+/// A worker that still runs this long after its socket closed is killed. The delay is needed because the socket of a
+/// dying process closes a moment before the node learns of the exit.
 const CLOSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The limits from a run's spec. The spec may change while the run goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkerLimits {
-    /// A message that was started is hung after this long without progress.
+    /// A started message counts as hung after this long without progress.
     pub handling_timeout: Duration,
-    /// Most messages that the worker holds, whatever it asked for.
+    /// The most messages that the worker may hold, even if it asks for more.
     pub prefetch: u32,
-    /// Whether the worker's `ready` is what makes its run ready.
+    /// Whether the worker's `ready` line makes its run ready.
     pub makes_ready: bool,
     /// Whether other workers may share the mailbox.
     pub is_in_pool: bool,
 }
 
-/// What the cluster is to be told, and whether the run is to be killed.
+/// The reports for the cluster, and the decision to kill the run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Outputs {
-    /// What the worker is ready for. It is reported again if the worker stalls or recovers.
+    /// The readiness that the worker has declared. It is reported again if the worker stalls or recovers.
     pub ready: Option<Readiness>,
-    /// What it says that it has begun to work on.
+    /// The numbers of the deliveries that the worker has reported as started.
     pub begun: Vec<u64>,
-    /// What it settled, in order.
+    /// The worker's settlements, in order.
     pub settlements: Vec<Settlement>,
-    /// The run is to be killed. Once in a run.
+    /// The reason to kill the run. It is set at most once for each run.
     pub verdict: Option<KillReason>,
 }
 
-/// What the node knows about one run of a worker.
+/// The state of one run of a worker.
 #[derive(Debug)]
 pub struct WorkerState {
     limits: WorkerLimits,
-    /// When its process began; the time to be ready counts from there.
+    /// When the process started. The timeout for `ready` counts from this time.
     began: Option<Instant>,
     readiness: Option<Readiness>,
-    /// The most messages that it has declared to handle at once, or has done so.
+    /// The most messages that the worker has handled at once, or has declared that it can.
     concurrency: usize,
-    /// Only a worker in a pool that reports its starts has a window.
+    /// Limits the messages that the worker gets at once. Only a worker in a pool that reports its starts has such a
+    /// window.
     window: Option<DeliveryWindow>,
     /// When the worker last settled a message.
     last_result: Option<Instant>,
     /// The lower prefetch that the cluster was asked to use because the worker stalled.
     lowered: Option<usize>,
     refused: Option<String>,
-    /// The number of the newest delivery; older ones are late.
+    /// The number of the newest delivery. A delivery with the same or a lower number is ignored.
     newest: u64,
     held: BTreeMap<u64, DeliveryStage>,
-    /// Those of them to which somebody waits for a reply.
+    /// The held deliveries whose sender waits for a reply.
     asked: BTreeSet<u64>,
     /// The messages with a key that the worker holds.
     keyed: BTreeSet<u64>,
-    /// Whether the log already says that the worker's `done` has fields without an effect.
+    /// Whether the node has already warned that the worker's `done` has fields without an effect.
     has_warned_of_fields: bool,
-    /// Messages that the worker was given, by their ids.
+    /// The delivery numbers of the messages that the worker has received, by message id.
     numbers: HashMap<String, u64>,
-    /// Ids of the messages that were settled last, the newest at the end: a word that crossed with that does no harm.
+    /// The ids of the most recently settled messages, newest last. A late line about one of them is ignored instead of
+    /// refused.
     settled: VecDeque<String>,
-    /// Deliveries whose messages the worker was not given yet, and since when they wait.
+    /// The deliveries that were not written to the worker yet, each with its arrival time.
     waiting: VecDeque<(u64, Instant, Message)>,
-    /// Other lines for it.
+    /// The `stop` and `error` lines that wait to be written to the worker.
     lines: VecDeque<ToWorker>,
-    /// When each started message was last heard of.
+    /// The time of the last progress of each started delivery, with its number.
     heard_of: BTreeSet<(Instant, u64)>,
-    /// Since when it holds messages and works on none.
+    /// The time since which the worker has held messages without working on any.
     idle_since: Option<Instant>,
     closed_since: Option<Instant>,
     invalid_in_a_row: u32,
     invalid: u32,
     stopping: bool,
-    /// Since when nobody reads what it says: that time does not count against it.
+    /// The time since which reading from the worker has been paused. The pause does not count towards its timeouts.
     held_up: Option<Instant>,
     verdict: Option<KillReason>,
 }
 
-/// How far a message is that is held.
+/// The stage of an unsettled delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DeliveryStage {
-    /// The worker does not know of it.
+    /// The message was not written to the worker yet.
     Waiting,
-    /// It was told, or is just being told.
+    /// The message was written to the worker, or is being written.
     Given,
-    /// The worker has worked on it `since` then, and last reported progress at `heard`.
+    /// The worker started the message at `since`, and last reported progress at `progress_at`.
     Started { since: Instant, heard: Instant },
 }
 
 impl WorkerState {
-    /// An empty one.
+    /// The state of a worker that has not started yet.
     pub fn new(limits: WorkerLimits) -> Self {
         Self {
             limits,
@@ -149,17 +154,17 @@ impl WorkerState {
         }
     }
 
-    /// Its spec says something else from now on, also of what the worker holds already.
+    /// Applies the limits of a changed spec, also to the messages that the worker already holds.
     pub fn change(&mut self, limits: WorkerLimits) {
         self.limits = limits;
     }
 
-    /// The process has begun.
+    /// Notes that the process has started.
     pub fn begun(&mut self, now: Instant) {
         self.began.get_or_insert(now);
     }
 
-    /// Takes deliveries; late ones are left out.
+    /// Queues deliveries for the worker, and ignores repeated ones.
     pub fn deliver(&mut self, deliveries: Vec<Hand>, now: Instant) {
         for Hand { number, worker: _, incarnation: _, id, attempt, life, asks, headers, payload } in deliveries {
             if number <= self.newest {
@@ -176,15 +181,15 @@ impl WorkerState {
         self.update_window(now);
     }
 
-    /// The run is being stopped: nothing more is given out, and nobody judges it.
+    /// Asks the worker to stop. It gets no further messages, and its timeouts no longer apply.
     pub fn stop(&mut self) {
         if !std::mem::replace(&mut self.stopping, true) {
             self.lines.push_back(ToWorker::Stop);
         }
     }
 
-    /// What the worker says is not read any more, or again from `now` on: what had passed of its times before goes on from there,
-    /// so that a hold that comes and goes saves no worker that hangs.
+    /// Pauses or resumes reading from the worker. The timeouts continue from where they were paused and do not restart,
+    /// so repeated pauses cannot hide a hung worker.
     pub fn hold_up(&mut self, holds: bool, now: Instant) {
         if holds {
             self.held_up.get_or_insert(now);
@@ -204,12 +209,13 @@ impl WorkerState {
         }
     }
 
-    /// Whether the worker is not to be read. One that stops is: it says what became of what it holds.
+    /// Whether reading from the worker is paused. A worker that is stopping is always read, because it must settle its
+    /// messages.
     pub fn is_held_up(&self) -> bool {
         self.held_up.is_some() && !self.stopping
     }
 
-    /// The worker said this.
+    /// Handles a line from the worker.
     pub fn hear(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
         let heard = match line {
             Line::Whole(line) => self.parse(line).and_then(|word| self.take(word, now, outputs)),
@@ -238,12 +244,12 @@ impl WorkerState {
         Ok(word)
     }
 
-    /// The worker says and hears nothing any more.
+    /// Notes that the worker's socket has closed.
     pub fn closed(&mut self, now: Instant) {
         self.closed_since.get_or_insert(now);
     }
 
-    /// When to [`Self::judge`] at the latest.
+    /// When the caller must next call [`Self::judge`].
     pub fn deadline(&self) -> Option<Instant> {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
@@ -253,9 +259,9 @@ impl WorkerState {
         [self.verdict_at(), back, self.stalls_at(), growth].into_iter().flatten().min()
     }
 
-    /// When the worker has been silent for too long.
+    /// When the first timeout expires that would get the worker killed.
     fn verdict_at(&self) -> Option<Instant> {
-        // It can say nothing more for itself: all else is over with it.
+        // A worker with a closed socket cannot report anything, so the other timeouts no longer apply.
         if let Some(since) = self.closed_since {
             return Some(since + CLOSED_PATIENCE);
         }
@@ -265,8 +271,8 @@ impl WorkerState {
         [unready.map(|began| began + READY_WITHIN), hung, idle].into_iter().flatten().min()
     }
 
-    /// Whether it has been silent for too long, and whether what waits for it waits for too long. What it said before `now` must have been
-    /// heard.
+    /// Checks all timeouts. It returns messages that have waited too long to the mailbox, and decides whether to kill
+    /// the worker. The caller must first handle all lines that arrived before `now`.
     pub fn judge(&mut self, now: Instant, outputs: &mut Outputs) {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
@@ -293,7 +299,8 @@ impl WorkerState {
         self.decide(verdict, outputs);
     }
 
-    /// Appends lines for the worker, some at a time: what it does not read stays here, as it came.
+    /// Appends a limited number of lines for the worker to `to`. Further messages stay queued here, without being
+    /// encoded.
     pub fn write(&mut self, to: &mut Vec<u8>) {
         while self.closed_since.is_none() && to.len() < WRITE_BYTES {
             if let Some(line) = self.lines.pop_front() {
@@ -314,18 +321,19 @@ impl WorkerState {
         }
     }
 
-    /// All that was appended is with the worker. Gives the one that it begins to work on by that.
+    /// Notes that all appended lines were written. For a worker that does not report its starts, this returns the
+    /// delivery that now counts as started.
     pub fn written(&mut self, now: Instant) -> Option<u64> {
         self.update_window(now);
         if self.says_what_it_starts() || self.closed_since.is_some() {
             return None;
         }
-        // It has one, and getting it is starting it.
+        // Such a worker has at most one message, which counts as started as soon as it is written.
         let number = self.numbers.values().next().copied()?;
         self.start(number, now, false).then_some(number)
     }
 
-    /// What its end leaves.
+    /// The deliveries that the worker leaves unsettled if it ends now.
     pub fn remains(&self) -> Remains {
         let is_started = |stage: &DeliveryStage| matches!(stage, DeliveryStage::Started { .. });
         let started: Vec<u64> =
@@ -337,7 +345,7 @@ impl WorkerState {
             Some(KillReason::Closed) => started.clone(),
             Some(KillReason::Unready(_) | KillReason::Idle(_) | KillReason::InvalidLines(_)) | None => Vec::new(),
         };
-        // The verdict on too many invalid lines names the last one already.
+        // The kill reason for too many invalid lines already names the last one.
         let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
         let may_be_the_cause = started.len() < self.concurrency
             && !matches!(self.verdict, Some(KillReason::Hung { .. } | KillReason::InvalidLines(_)));
@@ -350,7 +358,7 @@ impl WorkerState {
     }
 
     fn may_give(&self) -> bool {
-        // What the cluster delivered ahead waits here.
+        // Deliveries beyond the worker's prefetch or window wait on the node.
         !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.room() > 0
     }
 
@@ -363,7 +371,7 @@ impl WorkerState {
         self.prefetch().saturating_sub(self.numbers.len())
     }
 
-    /// How many more messages the worker may get now.
+    /// The number of further messages that the worker may get now.
     fn room(&self) -> usize {
         let window = self.window.as_ref().map_or(usize::MAX, DeliveryWindow::size);
         window.min(self.prefetch()).saturating_sub(self.numbers.len())
@@ -376,14 +384,14 @@ impl WorkerState {
         }
     }
 
-    /// When the messages that the window holds back have waited too long for a busy worker.
+    /// The time at which the messages that the window holds back have waited too long for a busy worker.
     fn stalls_at(&self) -> Option<Instant> {
         let is_held_back = self.room() < self.prefetch_left() && !self.heard_of.is_empty();
         let (_, since, _) = self.waiting.get(self.room()).filter(|_| is_held_back)?;
         Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
     }
 
-    /// Returns messages that wait for a slow worker to the mailbox. Those that the worker has room for stay.
+    /// Returns messages that wait for a slow worker to the mailbox. Messages that the worker may get now stay.
     fn give_back(&mut self, now: Instant, outputs: &mut Outputs) {
         let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
         let staying = if is_stalled { self.room() } else { self.prefetch_left() };
@@ -394,7 +402,7 @@ impl WorkerState {
             outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
         }
         if is_stalled {
-            // Otherwise the cluster would deliver the same messages here again.
+            // Ask the cluster for a lower prefetch. Otherwise it would deliver the same messages here again.
             self.lowered = self.window.as_ref().map(DeliveryWindow::size);
             outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
         }
@@ -422,7 +430,8 @@ impl WorkerState {
                 if self.readiness.is_some() {
                     return Err("\"ready\" was said already".into());
                 }
-                // As it asks for it: what its mailbox allows may change while it runs.
+                // Report the prefetch that the worker asks for, without the mailbox's limit. That limit may change
+                // while the worker runs.
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
@@ -450,7 +459,7 @@ impl WorkerState {
                 let is_started = |number: &u64| matches!(self.held.get(number), Some(DeliveryStage::Started { .. }));
                 match number {
                     Ok(number) if is_started(&number) => _ = self.start(number, now, true),
-                    // It may be with the worker again, for another attempt.
+                    // The line may refer to an earlier attempt, even if the worker holds the message again.
                     _ if self.was_settled(&id) => {}
                     Ok(_) => return Err(format!("{id:?} was not started")),
                     Err(why) => return Err(why),
@@ -458,7 +467,7 @@ impl WorkerState {
             }
             FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, outputs),
             FromWorker::DoneWith { id, mut effects } => {
-                // A reply that nobody waits for does not count towards the limit.
+                // If no sender waits for the reply, drop it, so that it does not count towards the size limit.
                 effects.reply.take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
                 let word = match effects.check_size() {
                     Ok(()) => Word::DoneWith(effects),
@@ -483,7 +492,8 @@ impl WorkerState {
         self.numbers.get(id).copied().ok_or_else(|| not_held(id))
     }
 
-    /// It works on this one; heard of now, where that is news. Says whether it has just begun.
+    /// Marks a delivery as started. If it was started before and `again` is true, this records progress. Returns
+    /// whether the delivery was newly started.
     fn start(&mut self, number: u64, now: Instant, again: bool) -> bool {
         let Some(stage) = self.held.get_mut(&number) else { return false };
         let begins = !matches!(stage, DeliveryStage::Started { .. });
@@ -498,7 +508,8 @@ impl WorkerState {
         begins
     }
 
-    /// Settles those that it holds; the first other one is complained of.
+    /// Settles the messages that the worker holds. Returns an error for the first id that it neither holds nor has
+    /// recently settled.
     fn settle(&mut self, ids: Vec<String>, word: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
         let mut wrong = None;
         for id in ids {
@@ -521,7 +532,7 @@ impl WorkerState {
             }
             self.last_result = Some(now);
             self.idle_since = None;
-            // A reply that nobody waits for would only cost the log its bytes.
+            // If no sender waits for the reply, drop it, because it would only enlarge the log.
             let word = match word {
                 Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
                 word => word.clone(),
@@ -538,7 +549,7 @@ impl WorkerState {
         wrong.map_or(Ok(()), Err)
     }
 
-    /// It is idle from now on where it holds messages and works on none.
+    /// Starts the idle timer if the worker holds messages and works on none. Otherwise it stops the timer.
     fn look_for_work(&mut self, now: Instant) {
         if self.held.is_empty() || !self.heard_of.is_empty() {
             self.idle_since = None;
@@ -550,7 +561,8 @@ impl WorkerState {
     fn complain(&mut self, why: String, outputs: &mut Outputs) {
         self.invalid_in_a_row += 1;
         self.invalid += 1;
-        // Who goes or is killed is not answered any more: it may say much, and read nothing.
+        // A worker gets no error lines once it is being killed or has exceeded the limit. It may send many lines
+        // without reading, so the queue would grow.
         if self.invalid > NONSENSE_IN_A_RUN || self.verdict.is_some() {
             return;
         }
@@ -567,7 +579,7 @@ impl WorkerState {
     }
 }
 
-/// Describes a refused line for the cause of an ending.
+/// Describes a refused line for the cause of an exit.
 fn refusal(line: &Line<'_>, why: &str) -> String {
     let why = &why[..why.floor_char_boundary(2 * QUOTED_BYTES)];
     let Line::Whole(line) = line else { return format!("the node refused {why}") };

@@ -1,4 +1,4 @@
-//! Desks behind real sockets, with workers that the test plays.
+//! Tests of the connection to a worker, with real sockets and simulated workers.
 
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::mail::{Headers, Readiness, Word};
@@ -25,7 +25,7 @@ struct Played {
 }
 
 impl Played {
-    /// A worker that is connected and said this.
+    /// A worker that has connected and sent this line.
     async fn with(limits: WorkerLimits, said: &str) -> Self {
         let data = tempfile::tempdir().unwrap();
         let socket = SocketFolder::open(data.path(), "mark")
@@ -130,7 +130,7 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
 async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
     let mut played = Played::ready().await;
     let (megabyte, mut sent) = (vec![b'x'; 1 << 20], 0);
-    // Whoever is killed for it need not be read to the end, but the node reads on until then.
+    // The node keeps reading until it decides to kill the worker.
     while sent < 12 * (MAX_LINE >> 20) {
         played.stream.write_all(&megabyte).await.unwrap();
         sent += 1;
@@ -199,7 +199,7 @@ async fn stop_is_said_before_the_on_worker_event_so_and_what_is_settled_until_th
     assert_eq!(played.heard().await, ToWorker::Stop);
     played.say(r#"{"type":"done","id":"m1"}"#).await;
     played.say(r#"{"type":"returned","id":"m2"}"#).await;
-    // Its tree is gone before the node has looked.
+    // The worker's processes are gone before the node has read these lines.
     let Played { handle, mut reports, stream, .. } = played;
     drop(stream);
     handle.ended();
@@ -338,7 +338,7 @@ async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing(
     timeout(SOON, working).await.expect("it ends with its node").unwrap().unwrap();
 }
 
-/// A worker that was given these messages, as many as are written at once.
+/// A worker that has received this many messages.
 async fn holding(messages: u64) -> Played {
     let mut played = Played::ready().await;
     played.handle.deliver((1..=messages).map(|number| hand(number, 1)).collect());
@@ -360,7 +360,7 @@ async fn a_worker_that_is_held_up_is_not_read_until_it_may_go_on() {
     let mut played = holding(2).await;
     played.held_up.send_replace(true);
     played.say(r#"{"type":"done","id":"m1"}"#).await;
-    // What the connection is told after that it hears after that.
+    // The task handles this delivery after the pause, so receiving it shows that the pause is in effect.
     played.handle.deliver(vec![hand(3, 1)]);
     assert!(matches!(played.heard().await, ToWorker::Message(_)), "it is still given what there is");
     assert!(played.reports.try_recv().is_err());

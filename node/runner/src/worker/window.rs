@@ -1,7 +1,7 @@
-//! How much of its prefetch a worker in a pool gets.
+//! Decides how much of its prefetch a worker in a pool gets.
 //!
 //! The node cannot take back a message that it has written to the socket. If the worker is busy with a long job, that
-//! message waits although other workers are idle. So a worker gets as many messages as it handles at once, and spare
+//! message waits although other workers are idle. So a worker gets as many messages as it handles at once, and extra
 //! ones only while it is fast.
 //!
 //! A worker need not declare its concurrency. The node then finds it by a trial: it gives a second message to the
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A worker that takes longer for a message gains little from spare ones.
+/// A worker counts as fast if it settles a message within this time. A slower worker gains little from extra messages.
 const FAST: Duration = Duration::from_millis(5);
 /// After this long without messages, the speed of a worker says nothing about its next jobs.
 const SPEED_KNOWN_FOR: Duration = Duration::from_millis(100);
@@ -19,19 +19,20 @@ const SPEED_KNOWN_FOR: Duration = Duration::from_millis(100);
 const BATCH_AFTER: Duration = Duration::from_millis(250);
 /// Messages must have waited this long for the busy worker before its first trial.
 const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(1);
-/// Each further trial takes this many times longer to come, because a trial can strand one message.
+/// The factor by which the interval between trials grows. Trials must become rare, because each can leave one message
+/// waiting behind a long job.
 const TRIAL_BACKOFF: u32 = 8;
-/// A trial is called off if no second message arrives in this time.
+/// A trial is cancelled if no second message arrives within this time.
 const TRIAL_OPEN_FOR: Duration = Duration::from_millis(500);
 
-/// What a worker has at one moment.
+/// The messages that a worker holds at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// Messages that it got and has not settled.
+    /// The number of messages that the worker has received and not settled.
     pub given: usize,
-    /// How many of them it has started.
+    /// The number of unsettled messages that the worker has started.
     pub started: usize,
-    /// Whether the window may be keeping messages from it.
+    /// Whether the window may be holding back messages from the worker.
     pub has_backlog: bool,
 }
 
@@ -58,11 +59,11 @@ enum Phase {
 
 #[derive(Debug, Clone, Copy)]
 enum ConcurrencyTrial {
-    /// It opens after this much more time in [`Phase::BusyWithBacklog`].
+    /// The next trial opens after this much more time in [`Phase::BusyWithBacklog`].
     After(Duration),
-    /// It waits for a second message until then.
+    /// The trial waits for a second message until this time.
     Open(Instant),
-    /// It lasts for this many more results, so that a worker can also form a batch of two.
+    /// The trial lasts for this many more results, so that a worker can also form a batch of two.
     Running(usize),
 }
 
@@ -80,14 +81,14 @@ impl DeliveryWindow {
         }
     }
 
-    /// How many messages the worker may have, if its prefetch allows them.
+    /// The number of messages that the worker may hold, if its prefetch allows them.
     pub fn size(&self) -> usize {
         let may_start_more =
             !self.is_declared && (self.concurrency > 1 || !matches!(self.trial, ConcurrencyTrial::After(_)));
         self.concurrency.saturating_add(self.spare.max(may_start_more.into()))
     }
 
-    /// When the window grows by itself. Call [`Self::update`] then.
+    /// When the window may grow without any event. The caller must call [`Self::update`] then.
     pub fn deadline(&self) -> Option<Instant> {
         match (self.phase, self.trial) {
             (Phase::NothingStarted, _) if self.spare < usize::MAX => Some(self.since + BATCH_AFTER),
@@ -96,7 +97,7 @@ impl DeliveryWindow {
         }
     }
 
-    /// Accounts for the time that has passed, and notes what the worker has now.
+    /// Applies the time that has passed since the last update, and records the worker's current load.
     pub fn update(&mut self, Load { given, started, has_backlog }: Load, now: Instant) {
         let passed = now.saturating_duration_since(self.since);
         match (self.phase, self.trial) {
@@ -127,7 +128,7 @@ impl DeliveryWindow {
         }
     }
 
-    /// The worker settled a message this long after it started it.
+    /// Notes that the worker has settled a message, `took` after starting it.
     pub fn settled(&mut self, took: Duration, prefetch: usize) {
         let spare = self.spare.min(prefetch);
         self.spare = if took < FAST { spare + 1 } else { spare / 2 };

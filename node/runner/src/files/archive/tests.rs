@@ -3,7 +3,8 @@ use std::io::Write;
 
 use super::*;
 
-/// Each entry is a name, a type, and the content or the target. The names are written as they are.
+/// Builds a tar archive. Each entry has a name, a type, and the content or link target. The names are written
+/// unchecked.
 fn tar(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, kind, text) in entries {

@@ -46,7 +46,7 @@ impl Platform {
     }
 }
 
-/// The architecture of this machine. Images use the names of Go.
+/// The architecture of this machine, under the name that Go and OCI images use.
 pub(super) fn own_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

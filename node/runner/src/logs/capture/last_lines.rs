@@ -1,10 +1,10 @@
-//! Keeps the last lines of standard error for the report of an ending.
+//! Keeps the last lines of standard error for the report of an exit.
 
 use std::collections::VecDeque;
 
 use pando_protocol::cause::{MAX_STDERR, MAX_STDERR_LINES};
 
-/// The beginnings of the last lines.
+/// The last lines of a stream. Of a long line, only the beginning is kept.
 #[derive(Debug, Default)]
 pub struct LastLines {
     lines: VecDeque<Vec<u8>>,

@@ -32,12 +32,13 @@ impl Splitter {
         parts
     }
 
-    /// Since when bytes have been waiting for the end of their line.
+    /// The time since which bytes have been waiting for the end of their line.
     pub fn waiting_since(&self) -> Option<Instant> {
         self.waiting_since
     }
 
-    /// Takes the waiting bytes as a part that continues. An incomplete character stays for the next part.
+    /// Takes the waiting bytes as a part of a line that continues later. An incomplete UTF-8 character stays for the
+    /// next part.
     pub fn flush(&mut self) -> Option<LinePart> {
         let most = self.line.len().min(LINE_BYTES);
         let incomplete = self.line[..most].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());

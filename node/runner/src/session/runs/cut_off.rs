@@ -1,5 +1,7 @@
-//! Restarts kept runs while the node is cut off. After its return, new runs wait for the paths, ports and slots that
-//! these *strays* still use.
+//! Restarts runs with `on_disconnect = "continue"` while the node is cut off from the cluster.
+//!
+//! After the node has reconnected, the cluster may have given up some of its runs. New runs wait for the paths, ports
+//! and slots that these *orphaned* runs still use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,31 +16,33 @@ use pando_supervision::state::intensity::{delay, dice};
 
 use super::{SessionRun, SessionRuns};
 
-/// What decides about the next local restart of a run.
+/// The state that determines the next local restart of a run.
 #[derive(Debug, Default)]
 pub(super) struct RestartMemory {
-    /// Whether its process ended without a stop that the cluster or the node's shutdown had ordered.
+    /// Whether the process ended without a stop order from the cluster or from the node's shutdown.
     pub is_wanted: bool,
-    /// The failure of the liveness check for which this node stopped its process.
+    /// The failure of the liveness check, if this node stopped the process because of it.
     pub failure: Option<String>,
-    /// The restarts in a row, which give the exponent of the next delay.
+    /// The number of restarts in a row, which is the exponent of the next backoff delay.
     delays: u32,
 }
 
-/// The liveness of the runs with `on_disconnect = "continue"`. The workers of a pool take turns, as they do in the
-/// cluster.
+/// The liveness of the runs with `on_disconnect = "continue"`. Only one unhealthy worker of a pool restarts at a time,
+/// as in a connected cluster.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     /// The runs that fail their check and have not been stopped.
     failing: BTreeMap<Incarnation, String>,
     /// The runs that this node is stopping, each with its failure.
     stopped: BTreeMap<Incarnation, String>,
-    /// The runs that were stopped and have not been checked since, each with its pool or its own path.
+    /// The runs that this node has stopped and that have not been checked since, each with its pool or its own path. No
+    /// other run of that pool is stopped meanwhile.
     turns: BTreeMap<Incarnation, Path>,
 }
 
 impl LocalHealth {
-    /// A process has ended. Returns the failure if this node stopped it. Otherwise the run loses its turn.
+    /// Notes that a process has ended. Returns the failed check if this node stopped the process for it. Otherwise the
+    /// run no longer blocks the other workers of its pool.
     pub fn ended(&mut self, number: Incarnation) -> Option<String> {
         self.failing.remove(&number);
         self.stopped.remove(&number).or_else(|| self.turns.remove(&number).and(None))
@@ -50,7 +54,7 @@ impl LocalHealth {
     }
 }
 
-/// The paths, ports and slots that strays use. A new run that needs any of them must wait.
+/// The paths, ports and slots that orphaned runs use. A new run that needs any of them must wait.
 #[derive(Default)]
 pub(super) struct TakenByStrays {
     strays: BTreeSet<Incarnation>,
@@ -60,7 +64,7 @@ pub(super) struct TakenByStrays {
 }
 
 impl TakenByStrays {
-    /// Whether this run may start now. A stray that restarts has its room already.
+    /// Whether this run may start now. An orphaned run that restarts already has its path, ports and slots.
     pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
         let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
         self.strays.contains(incarnation)
@@ -83,12 +87,13 @@ impl SessionRuns {
         self.slots = slots;
     }
 
-    /// The cluster does not name this run any more, and it is being stopped.
+    /// Marks a run as orphaned. The desired state no longer names it, and the caller is stopping it.
     pub fn give_up(&mut self, number: Incarnation) {
         self.strays.insert(number);
     }
 
-    /// Notes that the log holds these runs under the present session. Returns the limits that the guard must learn.
+    /// Notes that the log assigns the runs in `desired` to the current session. Returns the `stop_after` limits that
+    /// the caller must send to the guard.
     pub fn confirm(&mut self, desired: &Desired) -> Vec<(Incarnation, StopLimit)> {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
         let mut limits = Vec::new();
@@ -97,7 +102,7 @@ impl SessionRuns {
             let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
                 continue;
             };
-            // A run that is to end keeps its limit, because the cluster counts on that one.
+            // A run that is being stopped keeps its old limit, because the cluster's timer relies on that limit.
             let newest = if let Some(Outlives::Until(newest)) = newest { newest } else { *limit };
             if std::mem::replace(limit, newest) != newest || was_stray {
                 limits.push((number, newest));
@@ -106,7 +111,8 @@ impl SessionRuns {
         limits
     }
 
-    /// `None` if nothing waits to start, or if there are no strays.
+    /// The resources that orphaned runs use. Returns `None` if there are no orphaned runs, or if no other run waits to
+    /// start.
     pub(super) fn taken_by_strays(&self) -> Option<TakenByStrays> {
         if self.strays.is_empty() || self.delayed.iter().all(|number| self.strays.contains(number)) {
             return None;
@@ -135,7 +141,7 @@ impl SessionRuns {
         }
     }
 
-    /// Takes the unhealthy runs whose turn it is. The caller stops their processes.
+    /// Takes the unhealthy runs that may be stopped now, at most one for each pool. The caller stops their processes.
     pub fn take_unhealthy(&mut self) -> Vec<Incarnation> {
         let LocalHealth { failing, stopped, turns } = &mut self.health;
         let is_in = |number: &Incarnation, state| self.runs.get(number).is_some_and(|held| held.state == state);
@@ -165,8 +171,8 @@ impl SessionRuns {
         self.runs.get(&number).is_some_and(|held| held.restarts.failure.is_some())
     }
 
-    /// If `observation` is an exit after which this node starts the run again, this plans the start and returns its
-    /// report.
+    /// If `observation` is an exit after which this node restarts the run by itself, this schedules the start and
+    /// returns the report of the restart. Any other observation is returned unchanged.
     pub fn restart_after(&mut self, observation: Observation) -> Observation {
         self.plan_restart(&observation).map_or(observation, |restart| Observation::Restarted(Box::new(restart)))
     }
@@ -193,7 +199,7 @@ impl SessionRuns {
         held.state = Local::Waiting;
         held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
         self.delayed.insert(incarnation);
-        // Until the first state of a session, the cluster may have given the run up.
+        // Until the first desired state of a session arrives, the cluster may have given up the run.
         self.strays.extend((self.acted_on == 0).then_some(incarnation));
         let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
         restart.failure = held.restarts.failure.take();

@@ -1,4 +1,4 @@
-//! What a node does whose guard hangs, forgets or dies.
+//! Tests of a node whose guard hangs, misses a fence or dies.
 
 use pando_node_guard::FENCE_MARGIN;
 

@@ -1,9 +1,9 @@
-//! What is kept from one session to the next.
+//! Tests of runs that survive from one session to the next.
 
 use super::*;
 
 impl World {
-    /// A kept run and another one are started under [`FIRST`], whose lease then ends.
+    /// Starts a surviving run and an ordinary one under [`FIRST`], and lets the lease end.
     async fn keep_one(&mut self) {
         self.grant(FIRST).await;
         self.desire(FIRST, 5, vec![kept(1), wanted(2)], vec![]).await;
@@ -36,7 +36,8 @@ fn what_is_kept_goes_on_under_the_next_session_once_nothing_else_of_the_old_one_
         assert_eq!(world.observed().await, (SECOND, 1, told));
         let told = Observation::Started { path: path(), incarnation: Incarnation(1), pid: 9, is_ready: false };
         assert_eq!(world.observed().await, (SECOND, 2, told), "what happened meanwhile is told after it");
-        // It is named nowhere until the cluster has applied that, and is neither stopped nor started for it.
+        // No desired state names the run until the cluster has applied the adoption. The runner must neither stop nor
+        // start it meanwhile.
         world.desire(SECOND, 8, vec![], vec![]).await;
         world.pass(BEAT / 2).await;
         world.desire(SECOND, 9, vec![kept(1)], vec![]).await;
@@ -80,7 +81,8 @@ fn what_is_kept_and_ends_while_no_session_is_held_is_reported_under_the_next() {
         let (session, number, observation) = world.observed().await;
         assert!(matches!(observation, Observation::Exited { .. }), "{observation:?}");
         assert_eq!((session, number), (SECOND, 2));
-        // Between the two, the cluster counts it as running: it must not be taken for one that never started.
+        // After the adoption and before the exit is applied, the cluster counts the run as running. The runner must not
+        // start it again.
         world.desire(SECOND, 9, vec![kept(1)], vec![]).await;
         world.applied(SECOND, 1).await;
         world.pass(BEAT).await;
@@ -96,7 +98,7 @@ fn what_is_kept_is_named_with_every_session_it_may_count_under() {
         world.answers = true;
         world.grant(SECOND).await;
         assert_eq!(world.observed().await.1, 1);
-        // Nobody knows whether that was applied.
+        // The runner does not learn whether the adoption was applied.
         world.answers = false;
         world.pass(LEASE + BEAT).await;
         world.happens(gone(SECOND)).await;

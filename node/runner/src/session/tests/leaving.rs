@@ -1,4 +1,4 @@
-//! How a node goes that was told to.
+//! Tests of the shutdown of a runner.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn a_node_that_goes_promises_what_was_assigned_meanwhile_and_then_says_that_it_l
     play(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.tell_to_go().await;
-        // Assigned before the cluster knew, and to be ended since it knows.
+        // The cluster assigns run 2 before it learns of the shutdown, and withdraws it afterwards.
         world.desire(FIRST, 6, vec![wanted(1), wanted(2)], vec![]).await;
         world.pass(BEAT / 2).await;
         assert_eq!(world.orders(), [], "nothing more is started, and nothing stopped unasked");
@@ -34,7 +34,7 @@ fn a_node_that_goes_stops_one_child_after_the_other_where_the_cluster_says_so() 
         for (count, last) in [3, 2, 1].into_iter().enumerate() {
             let run = (1..last).map(wanted).collect();
             world.desire(FIRST, 6 + count as u64, run, vec![last]).await;
-            // Longer than a lease: who is heard need not hurry.
+            // The stop takes longer than a lease. The runner does not hurry, because the leader answers.
             assert_eq!(world.pass(LEASE * 2).await, []);
             assert_eq!(world.orders(), [Order::Stop(last)]);
             world.happens(exited(last)).await;
@@ -52,7 +52,7 @@ fn a_node_that_goes_and_is_not_heard_stops_all_itself_while_its_lease_lasts() {
             world.runs(&[1, 2]).await;
             world.tell_to_go().await;
             if !is_answered {
-                // It was heard, and then the majority went.
+                // The leader confirms `Leaving`, and then the cluster loses its majority.
                 world.applied(FIRST, 1).await;
                 world.answers = false;
             }

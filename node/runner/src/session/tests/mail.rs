@@ -1,4 +1,4 @@
-//! Messages between a leader and workers.
+//! Tests of deliveries and settlements between a leader and workers.
 
 use pando_protocol::mail::{Headers, Payload};
 use pando_protocol::spec::MailboxSpec;
@@ -160,7 +160,8 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
         for hand in 3_000..3_004 {
             world.happens(with_reply(hand, 400 << 10)).await;
         }
-        // The first is said at once, and three more are too much to wait, and too much for one.
+        // The first settlement is sent at once. The other three fill a batch, so it does not wait, but only two of them
+        // fit into it.
         for expected in [1, 2] {
             let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
             assert_eq!(batch.len(), expected);
@@ -285,7 +286,7 @@ fn what_a_leader_of_before_tells_late_does_not_make_it_the_leader_again() {
     });
 }
 
-/// The observations that the voter heard that does not lead, since this was last asked.
+/// The numbers of the observations that the follower has received since the last call.
 fn beside(world: &mut World) -> BTreeSet<u64> {
     numbers(std::iter::from_fn(|| world.beside.try_recv().ok()))
 }

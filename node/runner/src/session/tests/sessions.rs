@@ -1,4 +1,4 @@
-//! How a session is got, held and lost.
+//! Tests of how a runner gets, holds and loses a session.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
         let request = world.grant(SECOND).await;
         assert_eq!(request.proven_over, [FIRST]);
         assert_eq!(world.orders(), [Order::EndSession(FIRST)]);
-        // The answers to the second session's beats are confirmed by the guard: it goes on.
+        // The guard confirms the renewals of the second session, so the runner keeps running.
         world.pass(LEASE * 3).await;
         world.desire(SECOND, 9, vec![wanted(5)], vec![]).await;
         world.pass(BEAT).await;
@@ -76,7 +76,7 @@ fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never
         world.answers = true;
         let left = RunnerWord::Observe { session: FIRST, number: 1, observation: Observation::Left };
         assert_eq!(messages.iter().filter(|message| **message == left).count(), 1, "{messages:?}");
-        // Not begun, whatever it is told to run.
+        // The declined session never begins, even if a desired state arrives for it.
         world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
         let request = world.grant(SECOND).await;
         assert_eq!(request.proven_over, []);

@@ -1,4 +1,4 @@
-//! Conversations with a worker, on a simulated clock.
+//! Tests of the exchange of lines with a worker, on a simulated clock.
 
 use pando_protocol::ids::Incarnation;
 use pando_protocol::keyed::{MAX_STATE, Marks, StateChange};
@@ -16,14 +16,14 @@ struct Scene {
     now: Instant,
 }
 
-/// A worker that has begun, and said nothing.
+/// A worker whose process has started, and that has sent no line.
 fn silent() -> Scene {
     let (mut state, now) = (WorkerState::new(LIMITS), Instant::now());
     state.begun(now);
     Scene { state, now }
 }
 
-/// A worker that said this first, and holds these deliveries.
+/// A worker that has sent this first line, and holds these deliveries.
 fn ready(line: &str, deliveries: &[u64]) -> Scene {
     let mut scene = silent();
     assert!(scene.say(line).ready.is_some());
@@ -68,12 +68,12 @@ impl Scene {
         self.hear(Line::Whole(line.as_bytes()))
     }
 
-    /// Says `word` of one message.
+    /// Sends a line of the type `kind` about one message.
     fn of(&mut self, word: &str, number: u64) -> Outputs {
         self.say(&format!(r#"{{"type":"{word}","id":"m{number}"}}"#))
     }
 
-    /// All lines that are to be written, by kind and id; the worker gets them.
+    /// Writes all waiting lines to the worker, and returns a summary of each.
     fn lines(&mut self) -> Vec<String> {
         let mut bytes = Vec::new();
         self.state.write(&mut bytes);
@@ -88,7 +88,7 @@ impl Scene {
             .collect()
     }
 
-    /// The verdict after this time, if there is one.
+    /// Advances the clock, and returns the reason to kill the worker, if any.
     fn after(&mut self, time: Duration) -> Option<KillReason> {
         self.now += time;
         let mut outputs = Outputs::default();
@@ -135,7 +135,7 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
     };
     let untouched = |number| Settlement { hand: number, word: Word::Untouched };
     assert_eq!(back(&mut scene), [untouched(3)]);
-    // What it has room for stays, whether it reads it or not.
+    // A message that fits into the worker's prefetch stays, whether or not the worker reads it.
     scene.of("done", 1);
     assert_eq!(back(&mut scene), [untouched(5)]);
     assert_eq!(scene.lines(), ["m4"]);
@@ -361,7 +361,7 @@ fn it_is_idle_from_when_it_had_nothing_more_to_do_and_not_while_it_holds_nothing
     scene.now += LIMIT / 2;
     scene.of("done", 1);
     assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
-    scene.of("done", 2); // Without a word before; it lives.
+    scene.of("done", 2); // A result without `started` also shows that the worker is alive.
     assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
     scene.of("done", 3);
     assert_eq!((scene.after(LIMIT * 9), scene.state.deadline()), (None, None));
