@@ -112,8 +112,8 @@ fn members(cgroup: &Path) -> Vec<Pid> {
     fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default().lines().filter_map(procfs::parse_pid).collect()
 }
 
-fn lists(file: &Path, message: &str) -> bool {
-    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|found| found == message))
+fn lists(file: &Path, name: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|found| found == name))
 }
 
 /// Writes a value to a cgroup file. The kernel needs the whole value in one system call.

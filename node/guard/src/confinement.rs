@@ -96,7 +96,7 @@ impl PreparedConfinement {
     }
 
     /// The path by which the process reaches the working folder after [`Self::become_user`].
-    pub fn way_to(&self, folder: &Path) -> PathBuf {
+    pub fn path_to(&self, folder: &Path) -> PathBuf {
         let below = self.own_folder.as_ref().and_then(|(_, own)| folder.strip_prefix(own).ok());
         below.map_or_else(|| folder.to_owned(), |below| Path::new(".").join(below))
     }
@@ -141,7 +141,7 @@ impl RunAccount {
         let (work, uid) = (Path::new(OsStr::from_bytes(work)), Some(self.uid.as_raw()));
         // Only the owner of a pipe can open it again as /dev/stdout. Some sandboxes do not allow the change.
         output.iter().for_each(|pipe| _ = fchown(pipe, uid, None));
-        let folder = ownership::open_way(work, own_folder)?;
+        let folder = ownership::open_own_folder(work, own_folder)?;
         if order.run.probe == 0 {
             ownership::hide_all_but(work)?;
             ownership::give(&folder, self.uid, self.gid)?;

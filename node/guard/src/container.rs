@@ -91,12 +91,12 @@ pub struct ContainerPlan {
 impl ContainerPlan {
     /// The command line that runs `command` in a new container. For a probe, it runs `command` in the existing
     /// container.
-    pub fn command(&self, is_probe: bool, words: impl Iterator<Item = String>) -> Vec<String> {
-        let verb = if is_probe { "exec" } else { "run" };
+    pub fn command(&self, is_probe: bool, command: impl Iterator<Item = String>) -> Vec<String> {
+        let subcommand = if is_probe { "exec" } else { "run" };
         // The reaper is a fork of this program, so `/proc/self/exe` is the right build even after an upgrade has
         // replaced the file.
-        let own = ["/proc/self/exe", "container", verb, &serde_json::to_string(self).unwrap_or_default()];
-        own.into_iter().map(String::from).chain(words).collect()
+        let own = ["/proc/self/exe", "container", subcommand, &serde_json::to_string(self).unwrap_or_default()];
+        own.into_iter().map(String::from).chain(command).collect()
     }
 }
 
@@ -119,8 +119,8 @@ pub fn find_runc() -> Result<PathBuf, &'static str> {
 
 /// Replaces this process with runc, or reports the failure and exits. `arguments` are those after `container`.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
-    let reaper = sys::take_handed_on();
-    let Err(why) = become_runc(&Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned())));
+    let reaper = sys::take_passed_descriptor();
+    let Err(why) = become_runc(&Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned())));
     if reaper.is_none_or(|pipe| rustix::io::write(pipe, &[&[FAILURE_TAG], why.as_bytes()].concat()).is_err()) {
         eprintln!("pando: the container cannot start: {why}");
     }
@@ -136,14 +136,14 @@ pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 
 fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
     const INTERNAL: &str = "this command is internal: give a child the key image";
-    let [verb, plan, words @ ..] = arguments else { return Err(INTERNAL.into()) };
+    let [subcommand, plan, command @ ..] = arguments else { return Err(INTERNAL.into()) };
     let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
     let lock = File::open(plan.image.join(SETTINGS_FILE)).map_err(cannot("open its image"))?;
     let settings: ImageSettings =
         serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;
     let account = Account::look_up(&plan.image.join(CONTENT_FOLDER), &plan.run_as, &settings.user)?;
-    let process = config::process(&plan, &settings, &account, words)?;
-    if verb == "exec" {
+    let process = config::process(&plan, &settings, &account, command)?;
+    if subcommand == "exec" {
         // The description of the process contains secrets, so it is written to memory and not to a disk.
         let mut file = File::from(memfd_create("process", MemfdFlags::empty()).map_err(cannot("describe the probe"))?);
         file.write_all(process.to_string().as_bytes()).map_err(cannot("describe the probe"))?;
@@ -155,12 +155,8 @@ fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
         .map_err(cannot("lock its image"))?;
     runc.forget_ended(&plan);
     hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
-    let cgroup = plan
-        .cgroup
-        .as_ref()
-        .map(RunCgroup::make_room_for_container)
-        .transpose()
-        .map_err(cannot("divide its cgroup"))?;
+    let cgroup =
+        plan.cgroup.as_ref().map(RunCgroup::split_for_container).transpose().map_err(cannot("divide its cgroup"))?;
     let folder = plan.work.join(changes_folder(plan.run));
     let config = config::container(&plan, process, &folder.join("root"), cgroup.as_deref())?;
     mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;
@@ -174,7 +170,7 @@ fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
 
 /// Makes the user of the container the owner of the child's own folder and of its socket.
 fn hand_over(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
-    let own_folder = ownership::open_way(&plan.work, &plan.own_folder)?;
+    let own_folder = ownership::open_own_folder(&plan.work, &plan.own_folder)?;
     ownership::give(&own_folder, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
     plan.worker_socket.iter().try_for_each(|socket| lchown(socket, Some(account.uid), None))
 }

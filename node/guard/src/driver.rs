@@ -125,9 +125,9 @@ impl Driver {
         loop {
             let mut changed = self.wait();
             changed.extend(self.reap());
-            self.hear_reapers(&changed);
-            self.hear_node();
-            self.look_after_orphans();
+            self.read_from_reapers(&changed);
+            self.read_from_node();
+            self.kill_orphans();
             self.step(GuardInput::Tick);
             self.send();
             // Wait for all reapers to exit, because each holds the lock of the data folder even after its final report.
@@ -154,9 +154,9 @@ impl Driver {
         if watched[0].revents().is_empty() {
             return Vec::new();
         }
-        let mut spoke: Vec<epoll::Event> = Vec::with_capacity(self.watched.len().max(1));
-        let _ = epoll::wait(&self.sockets, spare_capacity(&mut spoke), Some(&Timespec::default()));
-        spoke.into_iter().filter_map(|event| self.watched.get(&event.data.u64()).copied()).collect()
+        let mut readable: Vec<epoll::Event> = Vec::with_capacity(self.watched.len().max(1));
+        let _ = epoll::wait(&self.sockets, spare_capacity(&mut readable), Some(&Timespec::default()));
+        readable.into_iter().filter_map(|event| self.watched.get(&event.data.u64()).copied()).collect()
     }
 
     fn set_timer(&self) {
@@ -184,15 +184,15 @@ impl Driver {
 
     /// Reads all messages of these reapers. A reaper counts as gone only when its socket has closed *and* the guard has
     /// waited for it. Only then are its orphans certain to be children of the guard.
-    fn hear_reapers(&mut self, spoke: &[RunId]) {
-        let mut heard = Vec::new();
-        for run in spoke {
+    fn read_from_reapers(&mut self, readable: &[RunId]) {
+        let mut messages = Vec::new();
+        for run in readable {
             let Some(reaper) = self.reapers.get_mut(run) else { continue };
             while let Some(socket) = &reaper.socket {
                 match socket::receive::<FromReaper>(socket, &mut self.buffer) {
                     Ok(Some((message, mut descriptors))) => {
                         reaper.main = descriptors.pop().or_else(|| reaper.main.take());
-                        heard.push((*run, message));
+                        messages.push((*run, message));
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     Ok(None) | Err(_) => {
@@ -205,10 +205,10 @@ impl Driver {
                 }
             }
         }
-        for (run, message) in heard {
+        for (run, message) in messages {
             self.step(GuardInput::Reaper(run, message));
         }
-        for run in spoke.iter().copied() {
+        for run in readable.iter().copied() {
             if !self.reapers.get(&run).is_some_and(|reaper| reaper.reaped && reaper.socket.is_none()) {
                 continue;
             }
@@ -218,11 +218,11 @@ impl Driver {
         }
     }
 
-    fn hear_node(&mut self) {
+    fn read_from_node(&mut self) {
         for _ in 0..MESSAGES_PER_ROUND {
             let Some(node) = &self.node else { return };
             match socket::receive::<ToGuard>(node, &mut self.buffer) {
-                Ok(Some((message, descriptors))) => self.take(message, descriptors),
+                Ok(Some((message, descriptors))) => self.handle_node_message(message, descriptors),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // An unreadable message counts as the end of the node, because the guard can no longer follow its
                 // orders.
@@ -234,7 +234,7 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, message: ToGuard, mut descriptors: Vec<OwnedFd>) {
+    fn handle_node_message(&mut self, message: ToGuard, mut descriptors: Vec<OwnedFd>) {
         match &message {
             ToGuard::Configure(configuration) => {
                 self.configuration = Some(configuration.clone());
@@ -250,7 +250,7 @@ impl Driver {
         self.step(GuardInput::Node(message));
     }
 
-    fn look_after_orphans(&mut self) {
+    fn kill_orphans(&mut self) {
         let Some(rounds) = &mut self.orphans else { return };
         *rounds = rounds.saturating_add(1);
         let spared: BTreeSet<i32> = self.unreaped.keys().copied().collect();
@@ -289,7 +289,7 @@ impl Driver {
             GuardAction::Refuse(run) => {
                 self.outputs.remove(&run);
             }
-            GuardAction::Tell(message) => self.tell(message),
+            GuardAction::Tell(message) => self.queue_for_node(message),
             GuardAction::Order(run, order) => self.order(run, &order),
             GuardAction::KillReaper(run) => self.kill_reaper(run),
             GuardAction::EndOrphans => self.orphans = Some(0),
@@ -370,7 +370,7 @@ impl Driver {
         }
     }
 
-    fn tell(&mut self, message: FromGuard) {
+    fn queue_for_node(&mut self, message: FromGuard) {
         let message = match message {
             FromGuard::Started { run, pid, .. } => {
                 let reaper = self.reapers.get(&run).map_or(0, |reaper| reaper.pid.as_raw_nonzero().get());

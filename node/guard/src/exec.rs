@@ -46,7 +46,7 @@ struct Search {
 
 /// The descriptors and settings with which the new process begins.
 #[derive(Debug)]
-pub struct Surroundings<'a> {
+pub struct ExecSetup<'a> {
     /// The process id of the reaper. The new process exits if the reaper is no longer its parent.
     pub parent: Pid,
     /// `/dev/null`, which serves as an empty input and as a discarded output.
@@ -112,20 +112,20 @@ impl PreparedProgram {
     }
 
     /// Executes the program, or reports the failure and exits. Call this only in a process that has just been forked.
-    pub fn become_it(&self, surroundings: &Surroundings<'_>) -> ! {
-        let (step, error) = self.try_to_become_it(surroundings);
+    pub fn exec_or_exit(&self, setup: &ExecSetup<'_>) -> ! {
+        let (step, error) = self.try_exec(setup);
         if step == ExecStep::Exec && error.raw_os_error() == Some(libc::ENOENT) {
-            self.leave_evidence();
+            self.print_search_path();
         }
         let mut report = [step as u8; 5];
         report[1..].copy_from_slice(&error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes());
-        let _ = rustix::io::write(surroundings.failure, &report);
+        let _ = rustix::io::write(setup.failure, &report);
         sys::exit_now(127)
     }
 
-    fn try_to_become_it(&self, surroundings: &Surroundings<'_>) -> (ExecStep, io::Error) {
+    fn try_exec(&self, setup: &ExecSetup<'_>) -> (ExecStep, io::Error) {
         marks::mark_this_process(self.mark);
-        if let Err(error) = isolate(surroundings) {
+        if let Err(error) = isolate(setup) {
             return (ExecStep::Isolation, error);
         }
         // This must come before the limits. On older kernels it needs a free descriptor, and the limit `open_files` may
@@ -135,7 +135,7 @@ impl PreparedProgram {
             return (ExecStep::Limits, error);
         }
         // The kernel clears the parent-death signal when the user changes, so it must be set again.
-        if let Err(error) = self.confinement.become_user().and_then(|()| die_with(surroundings.parent)) {
+        if let Err(error) = self.confinement.become_user().and_then(|()| die_with(setup.parent)) {
             return (ExecStep::User, error);
         }
         if let Err(error) = self.enter_folder() {
@@ -145,7 +145,7 @@ impl PreparedProgram {
         sys::reset_signals();
         // The start of a container has succeeded only when `pando-node container` has become runc.
         if self.is_container
-            && let Err(error) = sys::hand_on(surroundings.failure)
+            && let Err(error) = sys::pass_through_exec(setup.failure)
         {
             return (ExecStep::Isolation, error);
         }
@@ -168,29 +168,29 @@ impl PreparedProgram {
 
     /// Writes the searched PATH to the child's standard error. The cluster stores that output with the exit, and only
     /// once for equal exits. If the error message contained the long PATH, it would fill every line about the child.
-    fn leave_evidence(&self) {
+    fn print_search_path(&self) {
         if let Some(Search { path, node }) = &self.search {
-            let messages = format!("the PATH of {node}: {path}\n");
-            let _ = rustix::io::write(rustix::stdio::stderr(), messages.as_bytes());
+            let line = format!("the PATH of {node}: {path}\n");
+            let _ = rustix::io::write(rustix::stdio::stderr(), line.as_bytes());
         }
     }
 
     fn enter_folder(&self) -> io::Result<()> {
         let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
-        let way = self.confinement.way_to(folder);
+        let path = self.confinement.path_to(folder);
         // Check first, because on a frozen file system `mkdir` blocks even if the folder exists. That must not make a
         // health check fail.
-        if self.make_folder && !way.is_dir() {
-            std::fs::create_dir_all(&way)?;
+        if self.make_folder && !path.is_dir() {
+            std::fs::create_dir_all(&path)?;
         }
-        rustix::process::chdir(&way)?;
-        if way != folder && !self.is_probe {
+        rustix::process::chdir(&path)?;
+        if path != folder && !self.is_probe {
             warn_if_unreachable();
         }
         Ok(())
     }
 
-    /// Turns the report of [`PreparedProgram::become_it`] into an error message. Returns `None` for an empty report.
+    /// Turns the report of [`PreparedProgram::exec_or_exit`] into an error message. Returns `None` for an empty report.
     pub fn failure(&self, report: &[u8]) -> Option<String> {
         let (step, errno) = report.split_first()?;
         if *step == container::FAILURE_TAG {
@@ -231,17 +231,17 @@ fn quoted_if_needed(path: &str) -> String {
 
 /// Advice for a missing program whose name only a shell would understand. Empty for other names.
 fn shell_hint(name: &str) -> String {
-    let messages: Vec<&str> = name.split_whitespace().collect();
-    let expands = name.contains('$') || messages.iter().any(|message| message.starts_with('~'));
-    let sets_variable = messages.first().is_some_and(|message| message.contains('='));
-    let advice = if expands && messages.len() == 1 {
+    let tokens: Vec<&str> = name.split_whitespace().collect();
+    let expands = name.contains('$') || tokens.iter().any(|token| token.starts_with('~'));
+    let sets_variable = tokens.first().is_some_and(|token| token.contains('='));
+    let advice = if expands && tokens.len() == 1 {
         "~ and $NAME are not expanded, so write the whole path".to_owned()
     } else if sets_variable {
         "set variables with the key env".to_owned()
     } else if expands || name.contains(['|', '&', ';', '<', '>', '*', '`', '"', '\'', '\n']) {
         format!("write {:?}", ["sh", "-c", name])
-    } else if !messages.is_empty() && messages != [name] {
-        format!("write {messages:?}")
+    } else if !tokens.is_empty() && tokens != [name] {
+        format!("write {tokens:?}")
     } else {
         return String::new();
     };
@@ -269,28 +269,28 @@ fn die_with(parent: Pid) -> io::Result<()> {
 }
 
 /// Makes this process die with its parent, and resets the settings that it must not inherit from the guard.
-fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
-    die_with(surroundings.parent)?;
+fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
+    die_with(setup.parent)?;
     // The run gets its own process group, to which the reaper sends signals. It stays in the guard's session, which has
     // no terminal. Linux may share the processor equally between sessions, so children with sessions of their own could
     // starve the node.
     rustix::process::setpgid(None, None)?;
     // The next three settings are optional, because containers may forbid them.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    if let Some(niceness) = surroundings.niceness {
+    if let Some(niceness) = setup.niceness {
         let _ = rustix::process::setpriority_process(None, niceness);
     }
-    if let Some(limit) = surroundings.open_files {
+    if let Some(limit) = setup.open_files {
         let _ = rustix::process::setrlimit(Resource::Nofile, limit);
     }
-    rustix::stdio::dup2_stdin(surroundings.stdin.unwrap_or(surroundings.null.as_fd()))?;
-    match surroundings.stdout {
+    rustix::stdio::dup2_stdin(setup.stdin.unwrap_or(setup.null.as_fd()))?;
+    match setup.stdout {
         Some(stdout) => rustix::stdio::dup2_stdout(stdout)?,
-        None => rustix::stdio::dup2_stdout(surroundings.null)?,
+        None => rustix::stdio::dup2_stdout(setup.null)?,
     }
-    match surroundings.stderr {
+    match setup.stderr {
         Some(stderr) => rustix::stdio::dup2_stderr(stderr)?,
-        None => rustix::stdio::dup2_stderr(surroundings.null)?,
+        None => rustix::stdio::dup2_stderr(setup.null)?,
     }
     Ok(())
 }

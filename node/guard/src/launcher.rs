@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, WaitStatus};
 
 use crate::sys::{self, Fork, Strings};
-use crate::{LONGEST_OBITUARY, PROCESS_NAME, procfs, say, tree};
+use crate::{LONGEST_OBITUARY, PROCESS_NAME, procfs, tree, write_stderr};
 
 /// How long the guard may take to clean up after a dead node. No lease depends on this limit, because the reapers kill
 /// the children at once even if the guard hangs.
@@ -41,13 +41,13 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
 
 fn launch(command: &[OsString]) -> u8 {
     let Some(program) = command.first() else {
-        say("pando-node launch: which program? usage: pando-node launch -- program [arguments]\n");
+        write_stderr("pando-node launch: which program? usage: pando-node launch -- program [arguments]\n");
         return USAGE;
     };
     match Launcher::start(command) {
         Ok(launcher) => launcher.run(),
         Err(error) => {
-            say(&format!("pando-node launch: cannot run {}: {error}\n", program.to_string_lossy()));
+            write_stderr(&format!("pando-node launch: cannot run {}: {error}\n", program.to_string_lossy()));
             CANNOT_RUN
         }
     }
@@ -69,7 +69,7 @@ impl Launcher {
         let signals = sys::signal_descriptor(&awaited)?;
         match sys::fork()? {
             Fork::Parent(main) => Ok(Self { signals, main, ended: None }),
-            Fork::Child => become_it(command),
+            Fork::Child => exec_or_exit(command),
         }
     }
 
@@ -79,7 +79,7 @@ impl Launcher {
         }
         if let Some(signal) = self.ended.and_then(WaitStatus::terminating_signal) {
             let priority = crate::journal::priority(tracing::Level::ERROR);
-            say(&format!(
+            write_stderr(&format!(
                 "{priority}pando-node launch: signal {signal} ended the node; its guard kills the children and reports that, \
                  then the launcher exits with {KILLED} so that it is restarted\n"
             ));
@@ -90,7 +90,7 @@ impl Launcher {
         }
         if left {
             tree::kill_children(&BTreeSet::new());
-            say("pando-node launch: the guard did not end in time; killing the remaining processes\n");
+            write_stderr("pando-node launch: the guard did not end in time; killing the remaining processes\n");
         }
         self.ended.and_then(WaitStatus::exit_status).map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))
     }
@@ -138,15 +138,15 @@ fn only_the_guard_is_left() -> bool {
     living.iter().filter(is_below).all(|process| process.name.as_bytes() == PROCESS_NAME.to_bytes())
 }
 
-fn become_it(command: &[OsString]) -> ! {
+fn exec_or_exit(command: &[OsString]) -> ! {
     sys::reset_signals();
-    let error = try_to_become_it(command);
+    let error = try_exec(command);
     let program = command.first().map(|program| program.to_string_lossy()).unwrap_or_default();
-    say(&format!("pando-node launch: cannot run {program}: {error}\n"));
+    write_stderr(&format!("pando-node launch: cannot run {program}: {error}\n"));
     sys::exit_now(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
 }
 
-fn try_to_become_it(command: &[OsString]) -> io::Error {
+fn try_exec(command: &[OsString]) -> io::Error {
     let strings =
         |items: Vec<Vec<u8>>| items.into_iter().map(CString::new).collect::<Result<Vec<_>, _>>().map(Strings::new);
     let arguments = strings(command.iter().map(|item| item.as_bytes().to_vec()).collect());

@@ -80,7 +80,7 @@ pub fn main(report: &mut SendObituary<'_>) -> ! {
     match guarded.and_then(|driver| driver.run(report)) {
         Ok(()) => std::process::exit(0),
         Err(why) => {
-            say(&format!("pando-node guard: {why}\n"));
+            write_stderr(&format!("pando-node guard: {why}\n"));
             std::process::exit(70)
         }
     }
@@ -107,7 +107,7 @@ fn watch_node() -> Option<std::os::fd::OwnedFd> {
 /// Writes to standard error, unless that is a full pipe. A file on a frozen disk still blocks, so call this only after
 /// the children were killed.
 #[expect(clippy::disallowed_methods, reason = "after the killing, or at the start")]
-pub fn say(text: &str) {
+pub fn write_stderr(text: &str) {
     let mut stderr = io::stderr();
     let mut watched = [PollFd::new(&stderr, PollFlags::OUT)];
     let ready = poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0);

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_told_in_turn_until_one_records_it() {
+    fn voters_are_tried_in_turn_until_one_records_the_obituary() {
         let mut asked = Vec::new();
         let reply = deliver(&configuration(OBITUARY_LIMIT), SessionId(7), "its process died", &mut |context| {
             assert_eq!((context.obituary.session, context.identity), (SessionId(7), Path::new("/identity")));

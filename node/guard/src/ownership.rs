@@ -16,15 +16,15 @@ use rustix::process::{Gid, Uid};
 /// Creates and opens the folder `own` below `work`. All users get the permission to traverse the folders above it.
 ///
 /// This writes nothing if the folders are already set up, so that health checks also work on a frozen file system.
-pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
+pub fn open_own_folder(work: &Path, own: &str) -> io::Result<OwnedFd> {
     if !work.is_dir() {
         fs::create_dir_all(work)?;
     }
     let mut folder = OwnedFd::from(File::open(work)?);
     for name in own.split('/') {
         let mode = fstat(&folder)?.st_mode;
-        if mode & PASSAGE != PASSAGE {
-            fchmod(&folder, Mode::from_raw_mode(mode | PASSAGE))?;
+        if mode & TRAVERSE != TRAVERSE {
+            fchmod(&folder, Mode::from_raw_mode(mode | TRAVERSE))?;
         }
         let open = || openat(&folder, name, FOLDER, Mode::empty());
         folder = open().or_else(|_| match mkdirat(&folder, name, Mode::RWXU) {
@@ -88,7 +88,7 @@ pub fn hide_all_but(work: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    fs::set_permissions(data, Permissions::from_mode(mode | PASSAGE))
+    fs::set_permissions(data, Permissions::from_mode(mode | TRAVERSE))
 }
 
 /// Changes the owner of a folder and of its content. If the folder had another owner, only the new owner may enter it
@@ -132,7 +132,7 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// The permission bits that let other users traverse a folder without listing it.
-const PASSAGE: u32 = 0o011;
+const TRAVERSE: u32 = 0o011;
 /// The depth down to which owners are changed. Each level takes descriptors and stack, so deeper files keep their
 /// owner.
 const MAX_DEPTH: u32 = 64;

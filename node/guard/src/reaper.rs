@@ -23,11 +23,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
 
-use super::exec::{PreparedProgram, Surroundings};
+use super::exec::{ExecSetup, PreparedProgram};
 use super::messages::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
 use super::socket::{self, Parcel};
-use super::sys;
-use super::tree;
+use super::{sys, tree};
 use crate::cgroups::RunCgroup;
 
 /// The buffer for one order. Orders have only a few bytes.
@@ -65,27 +64,27 @@ pub struct ReaperSetup<'a> {
 }
 
 /// Acts as the reaper of a run, and then exits. Call this only in a process that has just been forked.
-pub fn run(assignment: &ReaperSetup<'_>) -> ! {
+pub fn run(setup: &ReaperSetup<'_>) -> ! {
     // A panic must not unwind into the guard's stack frames, which this process has inherited. After a panic, the guard
     // inherits the remaining processes and kills them.
-    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reap(assignment)));
+    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reap(setup)));
     sys::exit_now(if ran.is_ok() { 0 } else { 70 })
 }
 
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
-fn reap(assignment: &ReaperSetup<'_>) {
-    let mut keep = vec![assignment.socket, assignment.lock, assignment.null];
-    keep.extend(assignment.output.iter().chain(assignment.node));
+fn reap(setup: &ReaperSetup<'_>) {
+    let mut keep = vec![setup.socket, setup.lock, setup.null];
+    keep.extend(setup.output.iter().chain(setup.node));
     sys::close_descriptors_except(&keep);
     // The reaper must not keep the node's standard error open, because its reader must see end-of-file when the node is
     // gone.
-    let _ = rustix::stdio::dup2_stderr(assignment.null);
+    let _ = rustix::stdio::dup2_stderr(setup.null);
     // Standard output is the sentinel's pipe. That pipe must close when the guard dies, even if this process hangs on a
     // disk.
-    let _ = rustix::stdio::dup2_stdout(assignment.null);
+    let _ = rustix::stdio::dup2_stdout(setup.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
-    let Confinement { cgroup, limits, .. } = assignment.order.confinement.as_ref();
-    let mut ending = match Reaper::begin(assignment) {
+    let Confinement { cgroup, limits, .. } = setup.order.confinement.as_ref();
+    let mut ending = match Reaper::begin(setup) {
         Ok(reaper) => reaper.watch(cgroup.as_ref()),
         Err(why) => never_ran(why),
     };
@@ -97,7 +96,7 @@ fn reap(assignment: &ReaperSetup<'_>) {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
-    tell(assignment.socket, &FromReaper::Ended(ending), Vec::new());
+    send_to_guard(setup.socket, &FromReaper::Ended(ending), Vec::new());
 }
 
 struct Reaper<'a> {
@@ -130,18 +129,18 @@ struct Reaper<'a> {
 }
 
 impl<'a> Reaper<'a> {
-    fn begin(assignment: &ReaperSetup<'a>) -> Result<Self, String> {
-        let program = PreparedProgram::prepare(assignment.order, assignment.output)?;
+    fn begin(setup: &ReaperSetup<'a>) -> Result<Self, String> {
+        let program = PreparedProgram::prepare(setup.order, setup.output)?;
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("watch over the process")(error.into()))?;
         let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
         let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
             .map_err(|error| cannot("make a pipe")(error.into()))?;
-        let main = Self::fork(assignment, &program, &failed)?;
+        let main = Self::fork(setup, &program, &failed)?;
         Ok(Self {
-            socket: assignment.socket,
-            node: assignment.node,
+            socket: setup.socket,
+            node: setup.node,
             program,
             signals,
             failure: Some(failure),
@@ -156,22 +155,22 @@ impl<'a> Reaper<'a> {
             terminated_at: None,
             kill_at: None,
             killed: false,
-            is_attached: assignment.output.len() > 2,
+            is_attached: setup.output.len() > 2,
         })
     }
 
-    fn fork(assignment: &ReaperSetup<'_>, program: &PreparedProgram, failed: &OwnedFd) -> Result<Pid, String> {
-        let surroundings = Surroundings {
+    fn fork(setup: &ReaperSetup<'_>, program: &PreparedProgram, failed: &OwnedFd) -> Result<Pid, String> {
+        let exec_setup = ExecSetup {
             parent: rustix::process::getpid(),
-            null: assignment.null,
-            stdout: assignment.output.first().map(AsFd::as_fd),
-            stderr: assignment.output.get(1).map(AsFd::as_fd),
-            stdin: assignment.output.get(2).map(AsFd::as_fd),
-            open_files: assignment.open_files,
-            niceness: assignment.niceness,
+            null: setup.null,
+            stdout: setup.output.first().map(AsFd::as_fd),
+            stderr: setup.output.get(1).map(AsFd::as_fd),
+            stdin: setup.output.get(2).map(AsFd::as_fd),
+            open_files: setup.open_files,
+            niceness: setup.niceness,
             failure: failed,
         };
-        sys::fork_for_exec(&|| program.become_it(&surroundings))
+        sys::fork_for_exec(&|| program.exec_or_exit(&exec_setup))
             .map_err(|error| format!("cannot make a process: {error}"))
     }
 
@@ -199,7 +198,7 @@ impl<'a> Reaper<'a> {
             left_behind += u32::from(main_ended && status.terminating_signal() == Some(libc::SIGKILL));
             self.note_end(pid, status);
         });
-        self.look_for_failure();
+        self.check_exec_result();
         self.take_signals();
         if let Some(why) = self.start_failed {
             return never_ran(why);
@@ -212,8 +211,8 @@ impl<'a> Reaper<'a> {
 
     /// Waits for the next event and handles it. Returns whether any process is left.
     fn step(&mut self) -> bool {
-        self.killed |= self.wait_and_see_whether_node_died();
-        self.look_for_failure();
+        self.killed |= self.poll_and_check_node_died();
+        self.check_exec_result();
         self.take_orders();
         self.send_stop_signal();
         self.take_signals();
@@ -236,7 +235,7 @@ impl<'a> Reaper<'a> {
             _ if died_of(&Signal::TERM) || self.service_stops() => {}
             _ => return false,
         }
-        tell(self.socket, &FromReaper::MainEnded, Vec::new());
+        send_to_guard(self.socket, &FromReaper::MainEnded, Vec::new());
         true
     }
 
@@ -256,7 +255,7 @@ impl<'a> Reaper<'a> {
         self.terminated_at.is_some_and(|at| at.elapsed() < SERVICE_STOP)
     }
 
-    fn wait_and_see_whether_node_died(&self) -> bool {
+    fn poll_and_check_node_died(&self) -> bool {
         let mut watched = vec![PollFd::new(self.socket, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
         if let Some(failure) = &self.failure {
             watched.push(PollFd::new(failure, PollFlags::IN));
@@ -272,7 +271,7 @@ impl<'a> Reaper<'a> {
     }
 
     /// Checks the result of the exec. The pipe closes if the program runs, and carries the reason if it does not.
-    fn look_for_failure(&mut self) {
+    fn check_exec_result(&mut self) {
         let Some(failure) = &self.failure else { return };
         let mut report = [0; 1_024];
         match rustix::io::read(failure, &mut report) {
@@ -280,7 +279,7 @@ impl<'a> Reaper<'a> {
             Ok(0) => {
                 let pid = self.main.as_raw_nonzero().get().unsigned_abs();
                 let pinned = self.pinned.take().into_iter().collect();
-                tell(self.socket, &FromReaper::Started { pid }, pinned);
+                send_to_guard(self.socket, &FromReaper::Started { pid }, pinned);
             }
             Ok(length) => self.start_failed = self.program.failure(&report[..length]),
         }
@@ -291,7 +290,7 @@ impl<'a> Reaper<'a> {
         let mut buffer = [0; ORDER_BUFFER];
         loop {
             match socket::receive::<ToReaper>(self.socket, &mut buffer) {
-                Ok(Some((order, _))) => self.obey(order),
+                Ok(Some((order, _))) => self.handle_order(order),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // The guard is gone.
                 Ok(None) | Err(_) => {
@@ -302,7 +301,7 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    fn obey(&mut self, order: ToReaper) {
+    fn handle_order(&mut self, order: ToReaper) {
         match order {
             ToReaper::Kill => self.killed = true,
             ToReaper::Extend(time) => self.kill_at = self.kill_at.map(|at| at.max(Instant::now() + time)),
@@ -368,7 +367,7 @@ fn never_ran(why: String) -> RunEnding {
 
 /// Sends a message to the guard, and ignores errors. The few small messages of a reaper always fit into its socket, so
 /// a send fails only if the guard is gone.
-fn tell(socket: &OwnedFd, message: &FromReaper, descriptors: Vec<OwnedFd>) {
+fn send_to_guard(socket: &OwnedFd, message: &FromReaper, descriptors: Vec<OwnedFd>) {
     if let Ok(parcel) = Parcel::with(message, descriptors) {
         let _ = socket::send(socket, &parcel);
     }

@@ -26,7 +26,7 @@ use super::messages::{
 
 /// The time that a reaper has to kill its tree. After that the guard kills the reaper. The main process dies with it,
 /// and the guard inherits and kills the other processes. A stopped or starved reaper therefore cannot delay a fence.
-pub const REAPER_PATIENCE: Duration = Duration::from_millis(40);
+pub const REAPER_KILL_TIMEOUT: Duration = Duration::from_millis(40);
 
 /// An obituary names at most this many of the sessions that ended while surviving runs existed, newest first. Each new
 /// session tells the cluster which runs it adopts, so an older session matters only if all those reports were lost. In
@@ -87,12 +87,12 @@ pub struct GuardRules {
     /// The runs whose reaper died without reporting how they ended.
     lost: BTreeSet<RunId>,
     /// The number of runs that survive a disconnect.
-    kept_runs: usize,
+    surviving_runs: usize,
     /// The sessions that ended while surviving runs existed. The cluster may still assign a surviving run to any of
     /// them, so an obituary names them too.
-    kept: BTreeSet<SessionId>,
+    sessions_with_survivors: BTreeSet<SessionId>,
     /// The length of a lease, and the shortest allowed [`StopLimit`].
-    pace: Option<(Duration, Duration)>,
+    lease_and_min_limit: Option<(Duration, Duration)>,
     end: Option<GuardEnd>,
     actions: Vec<GuardAction>,
 }
@@ -114,7 +114,7 @@ struct GuardedSession {
 struct GuardedRun {
     /// The session under which the run started. For a run with a limit, it is the session from which the limit counts.
     session: SessionId,
-    keep: bool,
+    survives_disconnect: bool,
     /// The `stop_after` limit of the run. It becomes `None` when the run reaches it.
     limit: Option<StopLimit>,
     reaper: ReaperState,
@@ -127,7 +127,7 @@ struct GuardedRun {
     kill_at: Option<BootTime>,
     /// The end of the grace period that follows the `stop_after` limit. No order postpones it, because the cluster
     /// relies on it.
-    last_moment: Option<BootTime>,
+    limit_kill_at: Option<BootTime>,
 }
 
 impl GuardedSession {
@@ -142,7 +142,7 @@ impl GuardedRun {
     /// The time at which the guard next kills the run or its reaper.
     fn deadline(&self) -> Option<BootTime> {
         match self.reaper {
-            ReaperState::Works => self.kill_at.into_iter().chain(self.last_moment).min(),
+            ReaperState::Works => self.kill_at.into_iter().chain(self.limit_kill_at).min(),
             ReaperState::Kills(until) => Some(until),
             ReaperState::Killed | ReaperState::Lost(_) => None,
         }
@@ -175,17 +175,17 @@ impl GuardRules {
         self.fence(now);
         self.enforce_limits(now);
         match event {
-            GuardInput::Node(message) => self.hear_node(now, message),
+            GuardInput::Node(message) => self.handle_node_message(now, message),
             GuardInput::NodeGone => self.end_all(now, GuardEnd::NodeDied),
             GuardInput::Reaper(run, FromReaper::Started { pid }) => self.started(run, pid),
-            GuardInput::Reaper(run, FromReaper::MainEnded) => self.tell(FromGuard::MainEnded { run }),
+            GuardInput::Reaper(run, FromReaper::MainEnded) => self.notify_node(FromGuard::MainEnded { run }),
             GuardInput::Reaper(run, FromReaper::Ended(ending)) => self.ended(run, ending),
             GuardInput::NoReaper(run, why) => {
                 let how = EndedHow::StartFailed(why);
                 self.ended(run, RunEnding::without_details(how, false));
             }
             GuardInput::ReaperGone(run) => self.reaper_gone(run),
-            GuardInput::OrphansGone => self.bury_lost(),
+            GuardInput::OrphansGone => self.end_lost_runs(),
             GuardInput::Tick => {}
         }
         self.fence(now);
@@ -204,9 +204,9 @@ impl GuardRules {
         fences.chain(runs.map(|(at, _)| at)).min()
     }
 
-    fn hear_node(&mut self, now: BootTime, message: ToGuard) {
+    fn handle_node_message(&mut self, now: BootTime, message: ToGuard) {
         match message {
-            ToGuard::Configure(_) => self.tell(FromGuard::Configured),
+            ToGuard::Configure(_) => self.notify_node(FromGuard::Configured),
             ToGuard::Renew { session, kill_at } => self.renew(session, kill_at),
             ToGuard::Start(order) => self.start(now, order),
             ToGuard::Stop { run, signal, grace } => self.stop(now, run, signal, grace),
@@ -215,8 +215,10 @@ impl GuardRules {
             ToGuard::Kill { run } => self.kill(now, run),
             ToGuard::EndSession { session } => self.end_session(now, session),
             ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),
-            ToGuard::Call { number } => self.tell(FromGuard::Here { number }),
-            ToGuard::Pace { lease, beat } => self.pace = Some((lease, (beat * SHORTEST_LIMIT).min(lease))),
+            ToGuard::Call { number } => self.notify_node(FromGuard::Here { number }),
+            ToGuard::Pace { lease, beat } => {
+                self.lease_and_min_limit = Some((lease, (beat * SHORTEST_LIMIT).min(lease)));
+            }
             ToGuard::Limit { run, session, limit } => self.replace_limit(run, session, limit),
         }
     }
@@ -236,7 +238,7 @@ impl GuardRules {
         }
         if let Some(current) = self.sessions.get(&session) {
             let kill_at = current.kill_at;
-            self.tell(FromGuard::Renewed { session, kill_at });
+            self.notify_node(FromGuard::Renewed { session, kill_at });
         }
     }
 
@@ -245,28 +247,28 @@ impl GuardRules {
         let lives = self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.kill_at);
         let may_start = match order.outlives {
             Outlives::AndRestarts if order.run.probe == 0 => true,
-            Outlives::Until(_) if self.pace.is_none() => false,
-            _ => is_newest && lives || self.is_probe_of_kept(order.run),
+            Outlives::Until(_) if self.lease_and_min_limit.is_none() => false,
+            _ => is_newest && lives || self.is_probe_of_survivor(order.run),
         };
         if !may_start || self.end.is_some() || self.runs.contains_key(&order.run) {
             self.actions.push(GuardAction::Refuse(order.run));
-            self.tell(FromGuard::NotStarted { run: order.run });
+            self.notify_node(FromGuard::NotStarted { run: order.run });
             return;
         }
-        let keep = order.outlives != Outlives::Never;
+        let survives_disconnect = order.outlives != Outlives::Never;
         let run = GuardedRun {
             session: order.session,
-            keep,
+            survives_disconnect,
             limit: None,
             reaper: ReaperState::Works,
             started: false,
             is_stopping: false,
             kill_at: None,
-            last_moment: None,
+            limit_kill_at: None,
         };
         self.runs.insert(order.run, run);
-        self.kept_runs += usize::from(keep);
-        if let Some(session) = self.sessions.get_mut(&order.session).filter(|_| !keep) {
+        self.surviving_runs += usize::from(survives_disconnect);
+        if let Some(session) = self.sessions.get_mut(&order.session).filter(|_| !survives_disconnect) {
             session.runs.insert(order.run);
         }
         if let (Outlives::Until(limit), 0) = (order.outlives, order.run.probe) {
@@ -283,7 +285,7 @@ impl GuardRules {
 
     fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
         let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
-        let after = limit.after.max(self.pace.unwrap_or_default().1);
+        let after = limit.after.max(self.lease_and_min_limit.unwrap_or_default().1);
         (known.session, known.limit) = (id, Some(StopLimit { after, ..limit }));
         session.limited.insert((after, run));
     }
@@ -296,7 +298,7 @@ impl GuardRules {
     }
 
     fn next_limit(&self) -> Option<(BootTime, RunId)> {
-        let (lease, _) = self.pace?;
+        let (lease, _) = self.lease_and_min_limit?;
         self.sessions.values().filter_map(|session| session.next_limit(lease)).min()
     }
 
@@ -306,11 +308,11 @@ impl GuardRules {
         while let Some((at, run)) = self.next_limit().filter(|(at, _)| *at <= now)
             && let Some(StopLimit { signal, grace, .. }) = self.take_limit(run)
         {
-            self.tell(FromGuard::Overdue { run });
+            self.notify_node(FromGuard::Overdue { run });
             if !grace.is_zero() && self.runs.get(&run).is_some_and(|known| !known.is_stopping) {
                 self.order(run, ToReaper::Stop { signal, grace: Some(grace) });
             }
-            self.change(run, |known| known.last_moment = Some(at.plus(grace)));
+            self.change(run, |known| known.limit_kill_at = Some(at.plus(grace)));
         }
     }
 
@@ -324,15 +326,15 @@ impl GuardRules {
         self.deadlines.extend(known.deadline().map(|at| (at, run)));
     }
 
-    fn is_probe_of_kept(&self, run: RunId) -> bool {
+    fn is_probe_of_survivor(&self, run: RunId) -> bool {
         let child = self.runs.get(&RunId { probe: 0, ..run });
-        run.probe > 0 && child.is_some_and(|child| child.keep && child.reaper == ReaperState::Works)
+        run.probe > 0 && child.is_some_and(|child| child.survives_disconnect && child.reaper == ReaperState::Works)
     }
 
     fn started(&mut self, run: RunId, pid: u32) {
         self.change(run, |known| (known.started, known.kill_at) = (true, None));
         // Only the driver knows the process id of the reaper, so it fills that in.
-        self.tell(FromGuard::Started { run, pid, reaper: 0 });
+        self.notify_node(FromGuard::Started { run, pid, reaper: 0 });
     }
 
     fn stop(&mut self, now: BootTime, run: RunId, signal: Signal, grace: Option<Duration>) {
@@ -368,7 +370,7 @@ impl GuardRules {
 
     fn kill(&mut self, now: BootTime, run: RunId) {
         if self.works(run) {
-            self.change(run, |known| known.reaper = ReaperState::Kills(now.plus(REAPER_PATIENCE)));
+            self.change(run, |known| known.reaper = ReaperState::Kills(now.plus(REAPER_KILL_TIMEOUT)));
             self.actions.push(GuardAction::Order(run, ToReaper::Kill));
         }
     }
@@ -380,12 +382,12 @@ impl GuardRules {
     }
 
     /// Kills the runs of a session that is over, except for those that survive a disconnect.
-    fn kill_unkept(&mut self, now: BootTime, session: SessionId) {
+    fn kill_session_runs(&mut self, now: BootTime, session: SessionId) {
         // A surviving run of any earlier session counts here, because this session may have adopted it.
-        if self.kept_runs > 0 {
-            self.kept.insert(session);
-            if self.kept.len() > SESSIONS_NAMED {
-                self.kept.pop_first();
+        if self.surviving_runs > 0 {
+            self.sessions_with_survivors.insert(session);
+            if self.sessions_with_survivors.len() > SESSIONS_NAMED {
+                self.sessions_with_survivors.pop_first();
             }
         }
         self.kill_all(
@@ -408,7 +410,7 @@ impl GuardRules {
         }
         if let Some(current) = self.sessions.get_mut(&session).filter(|current| !current.is_gone) {
             current.over = true;
-            self.kill_unkept(now, session);
+            self.kill_session_runs(now, session);
         }
     }
 
@@ -431,8 +433,8 @@ impl GuardRules {
             })
             .collect();
         for session in due {
-            self.tell(FromGuard::Fenced { session });
-            self.kill_unkept(now, session);
+            self.notify_node(FromGuard::Fenced { session });
+            self.kill_session_runs(now, session);
         }
     }
 
@@ -446,10 +448,10 @@ impl GuardRules {
             session.runs.remove(&run);
         }
         self.lost.remove(&run);
-        self.kept_runs -= usize::from(known.keep);
+        self.surviving_runs -= usize::from(known.survives_disconnect);
         // The guard's own SIGKILL may end the main process before the reaper has read the order to kill it.
         ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
-        self.tell(FromGuard::Ended { run, ending });
+        self.notify_node(FromGuard::Ended { run, ending });
     }
 
     fn reaper_gone(&mut self, run: RunId) {
@@ -462,7 +464,7 @@ impl GuardRules {
 
     /// Ends the runs that lost their reaper, now that their processes are gone. If the guard had ordered a run to be
     /// killed, it reports SIGKILL as the cause.
-    fn bury_lost(&mut self) {
+    fn end_lost_runs(&mut self) {
         for run in mem::take(&mut self.lost) {
             let killed = self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Lost(true));
             let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
@@ -485,18 +487,18 @@ impl GuardRules {
             return;
         }
         debug_assert!(
-            self.kept_runs == 0 && self.deadlines.is_empty() && self.lost.is_empty() && self.sessions.is_empty(),
+            self.surviving_runs == 0 && self.deadlines.is_empty() && self.lost.is_empty() && self.sessions.is_empty(),
             "an obituary must wait until nothing is left"
         );
         let newest = self.newest.filter(|(_, named)| *named).map(|(session, _)| session);
-        let named = self.kept.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
+        let named = self.sessions_with_survivors.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
         self.end = Some(GuardEnd::Done);
         // The newest session comes first, because the cluster most likely assigns the runs to it.
         self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
     }
 
-    fn tell(&mut self, message: FromGuard) {
+    fn notify_node(&mut self, message: FromGuard) {
         self.actions.push(GuardAction::Tell(message));
     }
 }

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::marks::MARK_FILE;
-use super::{GuardLock, LockError, mark, say, sweep};
+use super::{GuardLock, LockError, mark, sweep, write_stderr};
 
 /// The shell script of the sentinel. The paths come from the environment, so that a search for Pando's name in command
 /// lines does not find the shell.
@@ -102,7 +102,7 @@ pub fn main(data: &Path) -> ExitCode {
         Ok(killed) => (format!("the guard is gone; leftover processes killed: {killed}"), ExitCode::SUCCESS),
         Err(error) => (format!("{error:#}"), ExitCode::FAILURE),
     };
-    say(&format!("pando-node sweep: {text}\n"));
+    write_stderr(&format!("pando-node sweep: {text}\n"));
     code
 }
 

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_arrive_with_their_descriptors_and_the_end_is_seen() {
+    fn messages_arrive_with_their_descriptors_and_the_end_is_seen() {
         let (here, there) = pair().unwrap();
         let mut buffer = vec![0; MESSAGE_LIMIT];
         let nothing = receive::<String>(&there, &mut buffer).unwrap_err();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_word_fits_into_the_socket() {
+    fn the_largest_message_fits_into_the_socket() {
         let (here, there) = pair().unwrap();
         let message = "x".repeat(MESSAGE_LIMIT - 8);
         send(&here, &Parcel::new(&message).unwrap()).unwrap();

@@ -16,22 +16,27 @@ pub(crate) fn unshare_mounts() -> io::Result<()> {
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The descriptor that [`hand_on`] passes to the next program.
-const HANDED_ON: RawFd = 3;
+/// The descriptor that [`pass_through_exec`] passes to the next program.
+const PASSED_DESCRIPTOR: RawFd = 3;
 
 /// Lets a descriptor survive the next exec. Call this only directly before that exec.
-pub(crate) fn hand_on(descriptor: &OwnedFd) -> io::Result<()> {
+pub(crate) fn pass_through_exec(descriptor: &OwnedFd) -> io::Result<()> {
     // SAFETY: `dup2` may close another descriptor with this number, but the exec that follows would close it anyway.
-    let is_done =
-        unsafe { libc::dup2(descriptor.as_raw_fd(), HANDED_ON) >= 0 && libc::fcntl(HANDED_ON, libc::F_SETFD, 0) == 0 };
+    let is_done = unsafe {
+        libc::dup2(descriptor.as_raw_fd(), PASSED_DESCRIPTOR) >= 0
+            && libc::fcntl(PASSED_DESCRIPTOR, libc::F_SETFD, 0) == 0
+    };
     if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Takes the descriptor that [`hand_on`] has passed, and lets the next exec close it. Call this once, before any file
-/// is opened.
-pub(crate) fn take_handed_on() -> Option<OwnedFd> {
+/// Takes the descriptor that [`pass_through_exec`] has passed, and lets the next exec close it. Call this once, before
+/// any file is opened.
+pub(crate) fn take_passed_descriptor() -> Option<OwnedFd> {
     // SAFETY: the first call fails unless the descriptor is open, and nothing else in this process owns it yet.
-    unsafe { (libc::fcntl(HANDED_ON, libc::F_SETFD, libc::FD_CLOEXEC) == 0).then(|| OwnedFd::from_raw_fd(HANDED_ON)) }
+    unsafe {
+        (libc::fcntl(PASSED_DESCRIPTOR, libc::F_SETFD, libc::FD_CLOEXEC) == 0)
+            .then(|| OwnedFd::from_raw_fd(PASSED_DESCRIPTOR))
+    }
 }
 
 /// Which side of a fork this is.
@@ -63,13 +68,13 @@ pub fn fork() -> io::Result<Fork> {
 /// after the exec. That matters because there are many reapers, and each lives as long as its program.
 const EXEC_STACK: usize = 256 * 1024;
 
-/// Starts a process that runs `become_it`, which must exec or exit. As with `posix_spawn`, the new process shares this
-/// process's memory and has its own stack, and the caller is suspended until the exec. A full fork would take about as
-/// long as the exec itself.
-pub fn fork_for_exec<F: Fn()>(become_it: &F) -> io::Result<Pid> {
-    extern "C" fn begin<F: Fn()>(become_it: *mut libc::c_void) -> libc::c_int {
+/// Starts a process that runs `exec_or_exit`, which must exec or exit. As with `posix_spawn`, the new process shares
+/// this process's memory and has its own stack, and the caller is suspended until the exec. A full fork would take
+/// about as long as the exec itself.
+pub fn fork_for_exec<F: Fn()>(exec_or_exit: &F) -> io::Result<Pid> {
+    extern "C" fn begin<F: Fn()>(exec_or_exit: *mut libc::c_void) -> libc::c_int {
         // SAFETY: this is the reference that the parent passed, and the parent is suspended in the frame that owns it.
-        unsafe { (*become_it.cast::<F>())() };
+        unsafe { (*exec_or_exit.cast::<F>())() };
         exit_now(127)
     }
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_STACK;
@@ -84,7 +89,7 @@ pub fn fork_for_exec<F: Fn()>(become_it: &F) -> io::Result<Pid> {
     // CLONE_FILES and no CLONE_SIGHAND), and never returns from `begin`.
     let pid = unsafe {
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
-        libc::clone(begin::<F>, stack.byte_add(EXEC_STACK), flags, std::ptr::from_ref(become_it).cast_mut().cast())
+        libc::clone(begin::<F>, stack.byte_add(EXEC_STACK), flags, std::ptr::from_ref(exec_or_exit).cast_mut().cast())
     };
     let failure = io::Error::last_os_error();
     // SAFETY: this function created the mapping, and the child no longer uses it.

@@ -61,7 +61,7 @@ const WAITING_EVENTS: usize = 256;
 
 /// The time that a shutdown may take beyond the grace period of the runs. Process trees may die slowly, and their
 /// output must still be read.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
+const SHUTDOWN_MARGIN: Duration = Duration::from_secs(2);
 
 /// The settings for [`ChildProcesses::launch`].
 #[derive(Debug)]
@@ -190,7 +190,7 @@ impl ChildProcesses {
         let (reply, mut done) = oneshot::channel();
         self.order(ChildOrder::Shutdown { grace, reply });
         // The sender is dropped if the guard was lost. All children are gone in that case too.
-        if tokio::time::timeout(grace + SHUTDOWN_PATIENCE, &mut done).await.is_err() {
+        if tokio::time::timeout(grace + SHUTDOWN_MARGIN, &mut done).await.is_err() {
             tracing::error!("the guard does not exit: killing it and all children on this node");
             self.order(ChildOrder::KillGuard);
             let _ = done.await;

@@ -189,7 +189,7 @@ impl NodeFiles {
             let headers = spec.download_headers.get(&file.checksum).cloned().unwrap_or_default();
             return self.downloads.finish(file, headers).await.map(|()| self.cache.clone());
         }
-        let end = Instant::now() + FETCH_PATIENCE;
+        let end = Instant::now() + FETCH_TIMEOUT;
         loop {
             match self.sent_source(file.checksum).await {
                 Err(_) if Instant::now() < end => sleep(FETCH_AGAIN).await,
@@ -285,7 +285,7 @@ pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
 /// A node answers after this time if its download is not finished. It is shorter than [`QUESTION_LIMIT`].
 const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
 /// A start fails if no voter supplies a file for this long. A voter can restart within that time.
-const FETCH_PATIENCE: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts to fetch a file from the voters.
 const FETCH_AGAIN: Duration = Duration::from_millis(250);
 /// The most children whose folders are written at once. Others wait.

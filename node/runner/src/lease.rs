@@ -12,12 +12,12 @@ use pando_node_guard::{BootTime, FENCE_MARGIN};
 
 /// After the kill time, the guard has this long to report the fence. The guarantee that no child runs twice assumes
 /// that the guard is scheduled within 100 ms.
-pub(crate) const FENCE_PATIENCE: Duration = Duration::from_millis(100);
+pub(crate) const FENCE_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The most unanswered beats to remember. An answer to an older beat would come too late to renew the lease.
-const BEATS_KEPT: usize = 256;
+const MAX_UNANSWERED_BEATS: usize = 256;
 /// The peak age of a lease is remembered for this long, so that a metrics scrape once a minute sees every lease that
 /// nearly ran out.
-const OLDEST_KEPT: Duration = Duration::from_secs(60);
+const PEAK_AGE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The lease of one session.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct Lease {
     /// The number and send time of the newest answered beat. Beat 0 is the request that was granted.
     answered: (u64, BootTime),
     /// The recent peak of the lease's age, and when it was measured.
-    oldest: (Duration, BootTime),
+    peak_age: (Duration, BootTime),
     /// When this node first noticed that the kill time had passed.
     kill_time_seen: Option<BootTime>,
 }
@@ -48,8 +48,8 @@ pub struct SentBeat {
 impl Lease {
     /// The lease of a new session, whose request was first sent at `asked`.
     pub fn granted(length: Duration, asked: BootTime) -> Self {
-        let oldest = (Duration::ZERO, asked);
-        Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), oldest, kill_time_seen: None }
+        let peak_age = (Duration::ZERO, asked);
+        Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), peak_age, kill_time_seen: None }
     }
 
     /// Numbers a beat that the caller sends at `now`.
@@ -57,13 +57,13 @@ impl Lease {
         debug_assert!(self.sent.back().is_none_or(|(_, sent)| *sent <= now), "the boot clock went back");
         let number = self.next;
         self.next += 1;
-        if self.sent.len() == BEATS_KEPT {
+        if self.sent.len() == MAX_UNANSWERED_BEATS {
             self.sent.pop_front();
         }
         self.sent.push_back((number, now));
         let (answered, answered_age) = (self.answered.0, self.age(now));
-        if answered_age >= self.oldest.0 || now.since(self.oldest.1) >= OLDEST_KEPT {
-            self.oldest = (answered_age, now);
+        if answered_age >= self.peak_age.0 || now.since(self.peak_age.1) >= PEAK_AGE_WINDOW {
+            self.peak_age = (answered_age, now);
         }
         SentBeat { number, answered, answered_age }
     }
@@ -98,8 +98,8 @@ impl Lease {
     }
 
     /// The greatest [`Self::age`] at any beat of the last minute.
-    pub fn oldest_of_late(&self) -> Duration {
-        self.oldest.0
+    pub fn recent_peak_age(&self) -> Duration {
+        self.peak_age.0
     }
 
     /// Whether the lease has ended.
@@ -121,11 +121,11 @@ impl Lease {
             return false;
         }
         let seen = *self.kill_time_seen.get_or_insert(now);
-        self.is_over(now) && now.since(seen) >= FENCE_PATIENCE
+        self.is_over(now) && now.since(seen) >= FENCE_REPORT_TIMEOUT
     }
 
     /// When the caller must next call [`Self::fence_is_missing`].
-    pub fn next_look(&self, now: BootTime) -> BootTime {
+    pub fn next_check(&self, now: BootTime) -> BootTime {
         if now < self.kill_at() { self.kill_at() } else { self.end() }
     }
 }
@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn that_it_was_nearly_over_is_told_for_a_minute() {
+    fn a_lease_that_nearly_ran_out_is_reported_for_a_minute() {
         let mut lease = Lease::granted(LEASE, at(0));
         let mut beats = |ms| {
             let beat = lease.beat(at(ms));
             _ = lease.answered(beat.number);
-            lease.oldest_of_late().as_millis()
+            lease.recent_peak_age().as_millis()
         };
         assert_eq!((beats(200), beats(400), beats(2_100), beats(2_300)), (200, 200, 1_700, 1_700));
         assert!((3..=62).all(|second| beats(second * 1_000) == 1_700));
@@ -178,9 +178,9 @@ mod tests {
     #[test]
     fn a_fence_is_missing_at_the_end_of_a_lease_whose_kill_time_was_seen() {
         let mut lease = Lease::granted(LEASE, at(0));
-        assert_eq!(lease.next_look(at(0)), at(1_850));
+        assert_eq!(lease.next_check(at(0)), at(1_850));
         assert!(!lease.fence_is_missing(at(1_850)));
-        assert_eq!(lease.next_look(at(1_850)), at(2_000));
+        assert_eq!(lease.next_check(at(1_850)), at(2_000));
         assert!(!lease.fence_is_missing(at(1_999)) && lease.fence_is_missing(at(2_000)));
     }
 

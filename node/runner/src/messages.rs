@@ -57,7 +57,7 @@ pub enum ChildOrder {
     /// Sets the voters to which the guard reports the death of this node.
     SetVoters(Vec<VoterAddress>),
     /// Passes [`ToGuard::Pace`] or [`ToGuard::Limit`] on to the guard.
-    TellGuard(ToGuard),
+    SendToGuard(ToGuard),
     /// Pings the guard. It answers with [`FromGuard::Here`], with this number or a later one.
     CallGuard(u64),
     /// Kills a guard that does not answer. [`ChildEvent::GuardLost`] follows.

@@ -49,12 +49,12 @@ impl SessionRecord {
             Err(error) => return Err(error),
         };
         let proven = |line: &str| {
-            let (session, place) = line.split_once(' ')?;
-            let (place, is_stopped) = match place.rsplit_once(' ') {
-                Some((place, STOPPED)) => (place, true),
-                _ => (place, false),
+            let (session, scope) = line.split_once(' ')?;
+            let (scope, is_stopped) = match scope.rsplit_once(' ') {
+                Some((scope, STOPPED)) => (scope, true),
+                _ => (scope, false),
             };
-            let former: ProcessScope = place.parse().ok()?;
+            let former: ProcessScope = scope.parse().ok()?;
             here.proves_over(&former).then_some((SessionId(session.parse().ok()?), is_stopped))
         };
         let sessions = text.lines().filter_map(proven).collect();
@@ -124,10 +124,10 @@ impl SessionRecord {
     }
 
     fn text(&self) -> String {
-        let place = self.here.to_word();
+        let scope = self.here.encode();
         let line = |(session, is_stopped): &(SessionId, bool)| {
             let stopped = if *is_stopped { format!(" {STOPPED}") } else { String::new() };
-            format!("{} {place}{stopped}\n", session.0)
+            format!("{} {scope}{stopped}\n", session.0)
         };
         self.sessions.iter().map(line).collect()
     }
@@ -140,7 +140,7 @@ mod tests {
     use pando_node_guard::{GuardLock, LOCK_FILE};
 
     use super::*;
-    use crate::record::scope::tests::place;
+    use crate::record::scope::tests::example_scope;
 
     /// The sessions that a new node process on this folder can prove to be over.
     fn found(folder: &Path) -> Vec<SessionId> {
@@ -156,12 +156,12 @@ mod tests {
     #[tokio::test]
     async fn sessions_are_kept_until_nothing_of_them_is_left() {
         let folder = tempfile::tempdir().unwrap();
-        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        let mut record = SessionRecord::open(folder.path(), example_scope()).unwrap();
         record.begin(SessionId(3), &BTreeSet::new());
         record.save().await.unwrap();
         record.begin(SessionId(5), &BTreeSet::from([SessionId(3)]));
         record.save().await.unwrap();
-        let again = || SessionRecord::open(folder.path(), place()).unwrap().sessions();
+        let again = || SessionRecord::open(folder.path(), example_scope()).unwrap().sessions();
         assert_eq!(again(), [SessionId(3), SessionId(5)]);
         record.begin(SessionId(9), &BTreeSet::new());
         record.save().await.unwrap();
@@ -171,10 +171,10 @@ mod tests {
     #[tokio::test]
     async fn the_next_process_finds_under_which_sessions_all_was_stopped() {
         let folder = tempfile::tempdir().unwrap();
-        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        let mut record = SessionRecord::open(folder.path(), example_scope()).unwrap();
         record.begin(SessionId(3), &BTreeSet::new());
         record.save().await.unwrap();
-        let again = || SessionRecord::open(folder.path(), place()).unwrap();
+        let again = || SessionRecord::open(folder.path(), example_scope()).unwrap();
         assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![]));
         let mut next = again();
         next.stop(SessionId(7));
@@ -216,13 +216,13 @@ mod tests {
     #[tokio::test]
     async fn a_change_during_a_write_is_saved_after_it() {
         let folder = tempfile::tempdir().unwrap();
-        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        let mut record = SessionRecord::open(folder.path(), example_scope()).unwrap();
         record.begin(SessionId(3), &BTreeSet::new());
         assert!(futures_util::FutureExt::now_or_never(record.save()).is_none() && !record.is_saved());
         record.begin(SessionId(5), &BTreeSet::new());
         record.save().await.unwrap();
         assert!(record.is_saved());
-        assert_eq!(SessionRecord::open(folder.path(), place()).unwrap().sessions(), [SessionId(5)]);
+        assert_eq!(SessionRecord::open(folder.path(), example_scope()).unwrap().sessions(), [SessionId(5)]);
     }
 
     #[test]

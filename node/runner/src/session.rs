@@ -89,7 +89,7 @@ pub struct LeaseTimes {
 /// clock.
 pub struct Runner<P: Processes> {
     facts: Facts,
-    pace: LeaseTimes,
+    times: LeaseTimes,
     voters: Voters,
     processes: P,
     record: SessionRecord,
@@ -98,11 +98,11 @@ pub struct Runner<P: Processes> {
     /// disconnect do not count.
     lingering: BTreeSet<SessionId>,
     /// The runs that have survived the last session, while the runner has no session.
-    kept: SurvivingRuns,
+    survivors: SurvivingRuns,
     guard: GuardWatch,
     requests: mpsc::Receiver<SignalRequest>,
     presence: watch::Sender<Presence>,
-    dice: fn() -> u64,
+    random: fn() -> u64,
     /// When the node was asked to shut down. From then on, the runner requests no new session.
     leaves_since: Option<BootTime>,
     /// The session that the runner held when the shutdown began.
@@ -142,14 +142,14 @@ struct HeldSession {
     /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
     /// If no answer arrives for this long, the leader may have changed.
-    patience: Duration,
+    leader_timeout: Duration,
     /// The last [`RunnerWord::Holds`] that was sent to all voters.
-    said: Option<RunnerWord>,
+    last_holds: Option<RunnerWord>,
     leaving: Option<ShutdownProgress>,
 }
 
 impl HeldSession {
-    fn begun(id: SessionId, pace: LeaseTimes, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
+    fn begun(id: SessionId, times: LeaseTimes, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
         Self {
             id,
             lease,
@@ -161,8 +161,8 @@ impl HeldSession {
             is_known: false,
             leader: None,
             renewed_at: None,
-            patience: (pace.beat * UNANSWERED).min(pace.lease / 4),
-            said: None,
+            leader_timeout: (times.beat * UNANSWERED).min(times.lease / 4),
+            last_holds: None,
             leaving: None,
         }
     }
@@ -176,7 +176,7 @@ const UNANSWERED: u32 = 3;
 enum RunnerInput {
     StopRequested,
     Child(Option<ChildEvent>),
-    Heard(Heard),
+    Voter(Heard),
     Request(SignalRequest),
     Recorded(std::io::Result<()>),
     Time,
@@ -199,30 +199,30 @@ impl<P: Processes> Runner<P> {
     /// Creates a runner and its handle. `random` returns random numbers, which serve as the nonces of session requests.
     pub fn new(
         facts: Facts,
-        pace: LeaseTimes,
+        times: LeaseTimes,
         voters: Voters,
         processes: P,
         record: SessionRecord,
-        dice: fn() -> u64,
+        random: fn() -> u64,
     ) -> (Self, RunnerHandle) {
         let (handle, requests, presence) = RunnerHandle::new();
         let now = processes.now();
-        let state = SessionState::Asking(PendingSession::at_once(dice(), now));
-        let (guard, lingering) = (GuardWatch::new(pace.lease, now), BTreeSet::new());
+        let state = SessionState::Asking(PendingSession::at_once(random(), now));
+        let (guard, lingering) = (GuardWatch::new(times.lease, now), BTreeSet::new());
         let newest_begun = record.sessions().into_iter().max();
         let runner = Self {
             facts,
-            pace,
+            times,
             voters,
             processes,
             record,
             state,
             lingering,
-            kept: SurvivingRuns::default(),
+            survivors: SurvivingRuns::default(),
             guard,
             requests,
             presence,
-            dice,
+            random,
             leaves_since: None,
             left_under: None,
             refusal: None,
@@ -236,8 +236,8 @@ impl<P: Processes> Runner<P> {
     /// Runs until the shutdown is complete, or until the guard is lost. After an error the node must exit, because
     /// nothing could fence its children.
     pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
-        let LeaseTimes { beat, lease } = self.pace;
-        self.processes.order(ChildOrder::TellGuard(ToGuard::Pace { lease, beat }));
+        let LeaseTimes { beat, lease } = self.times;
+        self.processes.order(ChildOrder::SendToGuard(ToGuard::Pace { lease, beat }));
         let mut beat_at = Instant::now();
         loop {
             if self.has_left() {
@@ -250,14 +250,14 @@ impl<P: Processes> Runner<P> {
                 () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
                 saved = self.record.save(), if !self.record.is_saved() => RunnerInput::Recorded(saved),
                 event = feeds.children.recv() => RunnerInput::Child(event),
-                Some(heard) = feeds.heard.recv() => RunnerInput::Heard(heard),
+                Some(event) = feeds.heard.recv() => RunnerInput::Voter(event),
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
                 () = tokio::time::sleep_until(wake) => RunnerInput::Time,
             };
             // Handle a message from the guard before the check below, so that a guard that has just answered does not
             // count as hung.
             if let RunnerInput::Child(Some(event)) = &input {
-                self.hear_guard(event);
+                self.handle_guard_event(event);
             }
             // Check the guard and the lease before any action. If this process was paused, it resumes here, and its
             // session may be over.
@@ -273,23 +273,23 @@ impl<P: Processes> Runner<P> {
             }
             match input {
                 RunnerInput::StopRequested => self.leave(),
-                RunnerInput::Child(Some(event)) => self.child(event)?,
+                RunnerInput::Child(Some(event)) => self.handle_child_event(event)?,
                 RunnerInput::Child(None) => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
-                RunnerInput::Heard(heard) => self.hear(heard)?,
-                RunnerInput::Request(request) => self.request(request),
+                RunnerInput::Voter(event) => self.handle_voter_event(event)?,
+                RunnerInput::Request(request) => self.handle_signal_request(request),
                 RunnerInput::Recorded(saved) => self.recorded(saved)?,
                 RunnerInput::Time => {}
             }
             self.start_due();
             self.stop_alone();
-            self.say_due();
+            self.send_due_observations();
             if Instant::now() >= beat_at {
-                beat_at = Instant::now() + self.pace.beat;
+                beat_at = Instant::now() + self.times.beat;
                 self.beat();
-                self.tell_presence();
+                self.publish_presence();
             }
             if self.presence.borrow().session != self.session() {
-                self.tell_presence();
+                self.publish_presence();
             }
         }
     }
@@ -298,16 +298,16 @@ impl<P: Processes> Runner<P> {
     fn wake(&self, beat_at: Instant) -> Instant {
         let now = self.processes.now();
         let SessionState::Held(session) = &self.state else {
-            let look = self.guard.next_look().map(|look| Instant::now() + look.since(now));
-            let restarts = self.kept.runs.next_start(false).filter(|_| self.leaves_since.is_none());
-            return restarts.into_iter().chain(look).fold(beat_at, Instant::min);
+            let check = self.guard.next_check().map(|check| Instant::now() + check.since(now));
+            let restarts = self.survivors.runs.next_start(false).filter(|_| self.leaves_since.is_none());
+            return restarts.into_iter().chain(check).fold(beat_at, Instant::min);
         };
         let held = session.outbox.held_until();
-        let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
+        let check = Instant::now() + held.into_iter().fold(session.lease.next_check(now), BootTime::min).since(now);
         // A node that shuts down starts no more runs.
         let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
         let starts = starts.filter(|_| self.record.is_saved());
-        starts.into_iter().fold(beat_at.min(look), Instant::min)
+        starts.into_iter().fold(beat_at.min(check), Instant::min)
     }
 
     fn holds(&self, id: SessionId) -> bool {
@@ -318,7 +318,7 @@ impl<P: Processes> Runner<P> {
     fn runs(&mut self) -> &mut SessionRuns {
         match &mut self.state {
             SessionState::Held(session) => &mut session.runs,
-            SessionState::Asking(_) => &mut self.kept.runs,
+            SessionState::Asking(_) => &mut self.survivors.runs,
         }
     }
 }

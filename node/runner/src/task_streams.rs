@@ -68,18 +68,18 @@ pub struct AttachedOutput(Arc<TaskStreams>);
 
 impl TaskBoard {
     /// Creates the streams of a run, and returns its output handle and its standard input. After the output has ended,
-    /// the streams stay until no client has sent a request for `patience`.
-    pub fn open(&self, path: &Path, run: Incarnation, patience: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
+    /// the streams stay until no client has sent a request for `idle_timeout`.
+    pub fn open(&self, path: &Path, run: Incarnation, idle_timeout: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
         let (stdin, pipe) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
         let input = InputPipe { pipe: Some(Sender::from_owned_fd(pipe)?), taken: 0 }.into();
         let streams =
             Arc::new(TaskStreams { path: path.clone(), output: Default::default(), input, asked: Notify::new() });
         self.runs().insert(run, streams.clone());
-        let (board, kept) = (self.clone(), streams.clone());
+        let (board, shared) = (self.clone(), streams.clone());
         tokio::spawn(async move {
-            _ = kept.output.subscribe().wait_for(|queue| queue.is_complete.is_some()).await;
-            kept.input.lock().await.pipe = None;
-            while timeout(patience, kept.asked.notified()).await.is_ok() {}
+            _ = shared.output.subscribe().wait_for(|queue| queue.is_complete.is_some()).await;
+            shared.input.lock().await.pipe = None;
+            while timeout(idle_timeout, shared.asked.notified()).await.is_ok() {}
             board.runs().remove(&run);
         });
         Ok((AttachedOutput(streams), stdin))
@@ -193,7 +193,7 @@ fn weight(piece: &OutputPiece) -> usize {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn call(path: &str, step: StreamStep) -> TaskCall {
         TaskCall::new(path.parse().unwrap(), "n1".parse().unwrap(), Incarnation(1), step)
@@ -202,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn a_repeated_request_passes_no_byte_on_twice() {
         let board = TaskBoard::default();
-        let (output, stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), PATIENCE).unwrap();
+        let (output, stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT).unwrap();
         let ask = async |step| board.answer(call("/t/a", step)).await;
         for (at, bytes, taken) in [(0, "ab", 2), (0, "ab", 2), (1, "bcd", 4), (9, "x", 4)] {
             assert_eq!(ask(StreamStep::Write(at, bytes.into())).await, TaskReply::InputTaken(taken));
@@ -222,18 +222,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_holds_the_task_up_and_is_freed_if_nobody_asks() {
         let board = TaskBoard::default();
-        let (output, _stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), PATIENCE).unwrap();
+        let (output, _stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT).unwrap();
         output.push(false, &vec![0; QUEUED_BYTES]).await;
-        assert!(timeout(PATIENCE * 2, output.push(false, b"x")).await.is_err());
+        assert!(timeout(IDLE_TIMEOUT * 2, output.push(false, b"x")).await.is_err());
         output.note_end_of_run();
         output.push(false, b"x").await;
         output.finish(false);
         for _ in 0..4 {
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(IDLE_TIMEOUT / 2).await;
             assert!(matches!(board.answer(call("/t/a", StreamStep::Read(1))).await, TaskReply::Output(_)));
         }
         assert_eq!(board.answer(call("/t/a", StreamStep::Read(2))).await, TaskReply::Missing);
-        tokio::time::sleep(PATIENCE * 3).await;
+        tokio::time::sleep(IDLE_TIMEOUT * 3).await;
         assert!(board.runs().is_empty());
     }
 }

@@ -55,7 +55,7 @@ const MESSAGES_WAITING: usize = 4_096;
 /// lost one.
 const BEATS_WAITING: usize = 8;
 /// The most messages from all voters that may wait for the runner.
-const HEARD_WAITING: usize = 1_024;
+const EVENTS_WAITING: usize = 1_024;
 /// A message with more bytes than this is decoded on another thread, because it would delay the beats.
 const READ_IN_PLACE: usize = 32 << 10;
 /// A voter counts as unreachable if its connection has acknowledged no packet during this many beats.
@@ -86,12 +86,12 @@ pub enum Heard {
     Changed(NodeName, DesiredChanges, Assignments),
 }
 
-type Ways = BTreeMap<NodeName, Way>;
+type VoterSenders = BTreeMap<NodeName, VoterSender>;
 type Stream = (FrameWriter, FrameReader);
 
 /// The sending ends of the queues to one voter.
 #[derive(Debug, Clone)]
-struct Way {
+struct VoterSender {
     lease: mpsc::Sender<RunnerWord>,
     session: mpsc::Sender<RunnerWord>,
     mail: mpsc::Sender<RunnerWord>,
@@ -106,7 +106,7 @@ struct VoterQueues {
     mail: mpsc::Receiver<RunnerWord>,
 }
 
-impl Way {
+impl VoterSender {
     fn new() -> (Self, VoterQueues) {
         let (lease, beats) = mpsc::channel(BEATS_WAITING);
         let (session, messages) = mpsc::channel(MESSAGES_WAITING);
@@ -117,7 +117,7 @@ impl Way {
         )
     }
 
-    fn say(&self, message: &RunnerWord, window: Option<u64>) {
+    fn send(&self, message: &RunnerWord, window: Option<u64>) {
         match message {
             RunnerWord::Beat { .. } => {
                 self.unacknowledged.fetch_add(1, Ordering::Relaxed);
@@ -146,7 +146,7 @@ impl VoterQueues {
 /// Sends the runner's messages to the voters.
 #[derive(Debug)]
 pub struct Voters {
-    ways: watch::Receiver<Ways>,
+    senders: watch::Receiver<VoterSenders>,
     directory: Option<Directory>,
     window: Option<u64>,
 }
@@ -154,15 +154,15 @@ pub struct Voters {
 impl Voters {
     /// Creates a value for tests, in which one channel stands for all streams of a voter. A real node uses [`connect`].
     #[cfg(test)]
-    pub fn new(ways: BTreeMap<NodeName, mpsc::Sender<RunnerWord>>) -> Self {
-        let way = |messages: mpsc::Sender<RunnerWord>| Way {
+    pub fn new(senders: BTreeMap<NodeName, mpsc::Sender<RunnerWord>>) -> Self {
+        let sender = |messages: mpsc::Sender<RunnerWord>| VoterSender {
             lease: messages.clone(),
             session: messages.clone(),
             mail: messages,
             unacknowledged: Arc::default(),
         };
-        let ways = ways.into_iter().map(|(voter, messages)| (voter, way(messages))).collect();
-        Self { ways: watch::channel(ways).1, directory: None, window: None }
+        let senders = senders.into_iter().map(|(voter, messages)| (voter, sender(messages))).collect();
+        Self { senders: watch::channel(senders).1, directory: None, window: None }
     }
 
     /// Asks the leader to hold back deliveries while this node has this many bytes of unsettled messages.
@@ -171,34 +171,34 @@ impl Voters {
     }
 
     /// Sends a message to every voter.
-    pub fn say(&self, message: &RunnerWord) {
-        self.ways.borrow().values().for_each(|way| way.say(message, self.window));
+    pub fn broadcast(&self, message: &RunnerWord) {
+        self.senders.borrow().values().for_each(|sender| sender.send(message, self.window));
     }
 
     /// Sends a message to one voter.
-    pub fn say_to(&self, voter: &NodeName, message: &RunnerWord) {
-        if let Some(way) = self.ways.borrow().get(voter) {
-            way.say(message, self.window);
+    pub fn send_to(&self, voter: &NodeName, message: &RunnerWord) {
+        if let Some(sender) = self.senders.borrow().get(voter) {
+            sender.send(message, self.window);
         }
     }
 
     /// The voters whose session queue is empty. All earlier observations for them were either sent or dropped.
     pub fn idle(&self) -> Vec<NodeName> {
-        let ways = self.ways.borrow();
-        let idle = ways.iter().filter(|(_, way)| way.session.capacity() == way.session.max_capacity());
+        let senders = self.senders.borrow();
+        let idle = senders.iter().filter(|(_, sender)| sender.session.capacity() == sender.session.max_capacity());
         idle.map(|(voter, _)| voter.clone()).collect()
     }
 
     /// The voters that the last beats did not reach, and the number of all voters.
     pub fn unreachable(&self) -> (Vec<NodeName>, usize) {
-        let ways = self.ways.borrow().clone();
+        let senders = self.senders.borrow().clone();
         let mut voters: Vec<NodeName> = match &self.directory {
             Some(directory) => directory.voters().into_keys().collect(),
-            None => ways.keys().cloned().collect(),
+            None => senders.keys().cloned().collect(),
         };
         let all = voters.len();
         voters.retain(|voter| {
-            ways.get(voter).is_none_or(|way| way.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
+            senders.get(voter).is_none_or(|sender| sender.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
         });
         (voters, all)
     }
@@ -240,8 +240,8 @@ pub fn connect(
 ) -> (Voters, mpsc::Receiver<Heard>, JoinSet<()>) {
     let thread = Pool::Lease.handle();
     let _on_it = thread.enter();
-    let (heard, hearing) = mpsc::channel(HEARD_WAITING);
-    let (ways, known) = watch::channel(Ways::new());
+    let (events, received_events) = mpsc::channel(EVENTS_WAITING);
+    let (senders, known) = watch::channel(VoterSenders::new());
     let mut links = Links {
         own,
         build: build.clone(),
@@ -249,15 +249,15 @@ pub fn connect(
         directory: directory.clone(),
         detours: detours.clone(),
         dial,
-        heard,
-        ways,
+        events,
+        senders,
         addresses: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     tasks.spawn(until_stopped(stop, links.run()));
-    (Voters { ways: known, directory: Some(directory.clone()), window: None }, hearing, tasks)
+    (Voters { senders: known, directory: Some(directory.clone()), window: None }, received_events, tasks)
 }
 
 /// Owns the task of each voter. Dropping this value ends all streams.
@@ -268,8 +268,8 @@ struct Links {
     directory: Directory,
     detours: Detours,
     dial: Duration,
-    heard: mpsc::Sender<Heard>,
-    ways: watch::Sender<Ways>,
+    events: mpsc::Sender<Heard>,
+    senders: watch::Sender<VoterSenders>,
     addresses: BTreeMap<NodeName, String>,
     tasks: JoinSet<()>,
 }
@@ -293,15 +293,15 @@ impl Links {
         if self.addresses == *voters {
             return;
         }
-        let mut ways = self.ways.borrow().clone();
-        ways.retain(|name, _| voters.get(name) == self.addresses.get(name));
+        let mut senders = self.senders.borrow().clone();
+        senders.retain(|name, _| voters.get(name) == self.addresses.get(name));
         for (name, address) in voters {
-            if ways.contains_key(name) {
+            if senders.contains_key(name) {
                 continue;
             }
-            let (way, said) = Way::new();
-            let unacknowledged = way.unacknowledged.clone();
-            ways.insert(name.clone(), way);
+            let (sender, queued) = VoterSender::new();
+            let unacknowledged = sender.unacknowledged.clone();
+            senders.insert(name.clone(), sender);
             let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
             let own = self.own.clone().filter(|own| own.name == name);
             let link = VoterLink {
@@ -313,18 +313,18 @@ impl Links {
                 name,
                 address,
                 dial: self.dial,
-                heard: self.heard.clone(),
+                events: self.events.clone(),
                 unacknowledged,
                 silence: Notify::new(),
                 beats: Notify::new(),
             };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
-                link.run(said).await;
+                link.run(queued).await;
             });
         }
         self.addresses.clone_from(voters);
-        self.ways.send_replace(ways);
+        self.senders.send_replace(senders);
     }
 }
 
@@ -338,7 +338,7 @@ struct VoterLink {
     name: NodeName,
     address: String,
     dial: Duration,
-    heard: mpsc::Sender<Heard>,
+    events: mpsc::Sender<Heard>,
     unacknowledged: Arc<AtomicU32>,
     /// Signals that beats are no longer acknowledged.
     silence: Notify,
@@ -348,11 +348,11 @@ struct VoterLink {
 
 impl VoterLink {
     /// Connects to the voter, and reconnects after failures, until its queues are closed.
-    async fn run(self, mut said: VoterQueues) {
+    async fn run(self, mut queued: VoterQueues) {
         let mut pause = REDIAL;
         let (mut failing_since, mut warned) = (None, false);
         let mut failures = 0u32;
-        while !said.session.is_closed() {
+        while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
             let mut opened = self.open(&Route::Direct, Channel::Lease).await.map(|lease| (Route::Direct, lease));
             if let Err(error) = opened {
@@ -366,7 +366,7 @@ impl VoterLink {
                         tracing::info!(voter = %self.name, address = self.address, "reached the voter");
                     }
                     (failing_since, warned) = (None, false);
-                    if let Err(error) = self.on_best_route(route, lease, &mut said).await {
+                    if let Err(error) = self.on_best_route(route, lease, &mut queued).await {
                         tracing::debug!(voter = %self.name, %error, "no session streams");
                     }
                 }
@@ -383,16 +383,16 @@ impl VoterLink {
             let stood = begun.elapsed() > self.dial * 2;
             pause = if stood { REDIAL } else { (pause * 2).min(LONGEST_REDIAL) };
             tokio::time::sleep(pause / 2 + at_random(pause / 2)).await;
-            said.forget();
+            queued.forget();
         }
     }
 
     /// Runs the streams, and moves them to another route whenever that is better.
-    async fn on_best_route(&self, mut route: Route, mut lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
+    async fn on_best_route(&self, mut route: Route, mut lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
         loop {
             (route, lease) = tokio::select! {
                 biased;
-                ended = self.streams(&route, lease, said) => return ended,
+                ended = self.streams(&route, lease, queued) => return ended,
                 better = self.better_route(&route) => better,
             };
             tracing::debug!(voter = %self.name, ?route, "the session takes another route");
@@ -401,17 +401,17 @@ impl VoterLink {
 
     /// Sends and receives messages until the lease stream ends, or until one of the other streams cannot be opened
     /// again.
-    async fn streams(&self, route: &Route, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
+    async fn streams(&self, route: &Route, lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
         let note_reach = self.watch_beats(self.first_hop(route).await?);
         let _in_use = match route {
             Route::Direct => None,
             Route::Via(via, _) => Some(self.detours.begin(&self.name, via.clone())),
         };
-        said.forget();
+        queued.forget();
         let beating = async {
             match &self.own {
-                Some(own) => self.beat_here(own, &mut said.lease).await,
-                None => self.carry(lease, &mut said.lease, note_reach).await,
+                Some(own) => self.beat_here(own, &mut queued.lease).await,
+                None => self.carry(lease, &mut queued.lease, note_reach).await,
             }
         };
         // The other streams open concurrently with the beats. On a detour they may need a handshake, and the lease
@@ -419,11 +419,11 @@ impl VoterLink {
         let others = async {
             let (session, mail) =
                 tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
-            _ = self.heard.send(Heard::Connected(self.name.clone())).await;
+            _ = self.events.send(Heard::Connected(self.name.clone())).await;
             tokio::select! {
                 biased;
-                ended = self.keep(route, Channel::Session, session, &mut said.session) => ended,
-                ended = self.keep(route, Channel::Mail, mail, &mut said.mail) => ended,
+                ended = self.maintain_stream(route, Channel::Session, session, &mut queued.session) => ended,
+                ended = self.maintain_stream(route, Channel::Mail, mail, &mut queued.mail) => ended,
             }
         };
         tokio::select! {
@@ -440,7 +440,7 @@ impl VoterLink {
         loop {
             tokio::select! {
                 biased;
-                Some(message) = answers.recv() => drop(self.heard.send(Heard::Message(self.name.clone(), message)).await),
+                Some(message) = answers.recv() => drop(self.events.send(Heard::Message(self.name.clone(), message)).await),
                 beat = beats.recv() => {
                     let Some(beat) = beat else { return Ok(()) };
                     self.unacknowledged.store(0, Ordering::Relaxed);
@@ -452,24 +452,24 @@ impl VoterLink {
 
     /// Sends and receives messages on one stream, and opens a new stream whenever it ends. Returns if that fails or the
     /// queue is closed.
-    async fn keep(
+    async fn maintain_stream(
         &self,
         route: &Route,
         channel: Channel,
         first: Stream,
-        said: &mut mpsc::Receiver<RunnerWord>,
+        queued: &mut mpsc::Receiver<RunnerWord>,
     ) -> io::Result<()> {
         let mut stream = first;
         loop {
-            let ended = self.carry(stream, said, || {}).await;
-            if said.is_closed() {
+            let ended = self.carry(stream, queued, || {}).await;
+            if queued.is_closed() {
                 return ended;
             }
             tracing::debug!(voter = %self.name, ?channel, error = ?ended.err(), "a stream ended");
             tokio::time::sleep(REDIAL / 2 + at_random(REDIAL / 2)).await;
             stream = self.open(route, channel).await?;
-            while said.try_recv().is_ok() {}
-            _ = self.heard.send(Heard::Connected(self.name.clone())).await;
+            while queued.try_recv().is_ok() {}
+            _ = self.events.send(Heard::Connected(self.name.clone())).await;
         }
     }
 
@@ -478,15 +478,15 @@ impl VoterLink {
     async fn carry(
         &self,
         (mut writer, mut reader): Stream,
-        said: &mut mpsc::Receiver<RunnerWord>,
+        queued: &mut mpsc::Receiver<RunnerWord>,
         mut before_writing: impl FnMut(),
     ) -> io::Result<()> {
         let writing = async {
-            while let Some(message) = said.recv().await {
+            while let Some(message) = queued.recv().await {
                 before_writing();
                 let mut frames = codec::frame(&message).map_err(FrameError::from)?;
                 while frames.len() < SENT_TOGETHER
-                    && let Ok(message) = said.try_recv()
+                    && let Ok(message) = queued.try_recv()
                 {
                     frames.extend(codec::frame(&message).map_err(FrameError::from)?);
                 }
@@ -501,7 +501,7 @@ impl VoterLink {
                     true => Pool::Work.run(async move { decode(&body) }).await,
                     false => decode(&body),
                 };
-                let heard = match message.map_err(FrameError::from)? {
+                let event = match message.map_err(FrameError::from)? {
                     LeaderWord::Part(part) => {
                         parts.push(part);
                         continue;
@@ -522,7 +522,7 @@ impl VoterLink {
                     }
                     other => Heard::Message(self.name.clone(), other),
                 };
-                _ = self.heard.send(heard).await;
+                _ = self.events.send(event).await;
             }
             Ok(())
         };

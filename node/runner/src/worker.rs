@@ -140,14 +140,14 @@ impl WorkerTask {
             let held_up = *self.held_up.borrow_and_update();
             self.state.hold_up(held_up, Instant::now());
             self.write();
-            let wants_room = self.written < self.out.len();
+            let wants_write = self.written < self.out.len();
             let input = tokio::select! {
                 biased;
                 order = orders.recv() => Wakeup::Order(order),
                 Ok(()) = self.held_up.changed() => Wakeup::HeldUp,
                 () = until(self.state.deadline()) => Wakeup::Time,
                 connected = accepted(&self.connection) => Wakeup::Connected(connected),
-                () = ready(&self.connection, !self.state.is_held_up(), wants_room) => Wakeup::Ready,
+                () = ready(&self.connection, !self.state.is_held_up(), wants_write) => Wakeup::Ready,
             };
             match input {
                 Wakeup::Order(None) => return,
@@ -175,7 +175,7 @@ impl WorkerTask {
                 Wakeup::Time => {
                     self.read();
                     let mut outputs = Outputs::default();
-                    self.state.judge(Instant::now(), &mut outputs);
+                    self.state.check_timeouts(Instant::now(), &mut outputs);
                     self.report_all(outputs);
                 }
                 // A run has only one connection, so replacing the state also removes the listening socket.
@@ -198,18 +198,18 @@ impl WorkerTask {
             bytes.clear();
             match stream.try_read_buf(&mut bytes) {
                 Ok(0) => return self.close(),
-                Ok(_) => self.hear(&bytes),
+                Ok(_) => self.handle_bytes(&bytes),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => return self.close(),
             }
         }
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn handle_bytes(&mut self, bytes: &[u8]) {
         let (now, mut outputs) = (Instant::now(), Outputs::default());
         self.lines.push(bytes);
         while let Some(line) = self.lines.next_line() {
-            self.state.hear(line, now, &mut outputs);
+            self.state.handle_line(line, now, &mut outputs);
         }
         self.report_all(outputs);
     }
@@ -246,7 +246,7 @@ impl WorkerTask {
 
     fn close(&mut self) {
         self.lines.finish();
-        self.hear(&[]);
+        self.handle_bytes(&[]);
         self.connection = SocketState::Closed;
         self.state.closed(Instant::now());
     }
@@ -282,8 +282,8 @@ impl WorkerTask {
     }
 
     /// Sends a report to the table of runs. The report is dropped if the node is shutting down.
-    fn report(&self, word: RunReport) {
-        _ = self.report.send((self.incarnation, word));
+    fn report(&self, report: RunReport) {
+        _ = self.report.send((self.incarnation, report));
     }
 }
 
@@ -295,9 +295,9 @@ async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
 }
 
 /// Waits until the socket is readable or writable, as far as the flags ask for that.
-async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
+async fn ready(connection: &SocketState, wants_read: bool, wants_write: bool) {
     let SocketState::Open(stream) = connection else { return std::future::pending().await };
-    let interest = match (wants_words, wants_room) {
+    let interest = match (wants_read, wants_write) {
         (true, true) => Interest::READABLE | Interest::WRITABLE,
         (true, false) => Interest::READABLE,
         (false, true) => Interest::WRITABLE,

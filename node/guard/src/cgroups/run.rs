@@ -42,7 +42,7 @@ impl RunCgroup {
     /// Moves this process into one leaf of the run's cgroup, and returns the path of a second leaf for the container,
     /// in the form that runc expects. A cgroup that contains processes cannot have child cgroups with controllers. The
     /// limits of the run cover both leaves.
-    pub(crate) fn make_room_for_container(&self) -> io::Result<PathBuf> {
+    pub(crate) fn split_for_container(&self) -> io::Result<PathBuf> {
         let leaf = self.0.join("runc");
         fs::create_dir(&leaf)?;
         write(&leaf.join("cgroup.procs"), 0)?;

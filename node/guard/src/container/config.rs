@@ -30,9 +30,9 @@ pub(super) fn process(
     plan: &ContainerPlan,
     image: &ImageSettings,
     account: &Account,
-    words: &[String],
+    command: &[String],
 ) -> Result<Value, String> {
-    let arguments = if words.is_empty() { &image.command } else { words };
+    let arguments = if command.is_empty() { &image.command } else { command };
     if arguments.is_empty() {
         return Err("its image names no program: add the key command".into());
     }

@@ -39,7 +39,7 @@ fn ended(number: u64, how: EndedHow, killed: bool) -> FromGuard {
     FromGuard::Ended { run: run(number), ending: RunEnding::without_details(how, killed) }
 }
 
-fn last_word(number: u64) -> GuardInput {
+fn final_report(number: u64) -> GuardInput {
     let ending = RunEnding::without_details(EndedHow::Code(0), false);
     GuardInput::Reaper(run(number), FromReaper::Ended(ending))
 }
@@ -76,9 +76,9 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
         [GuardAction::Tell(FromGuard::Fenced { session: SESSION }), GuardAction::Order(run(1), ToReaper::Kill)]
     );
     assert_eq!(rules.step(at(1000), start(2, SESSION)), refused(2));
-    let told = rules.step(at(1001), last_word(1));
+    let actions = rules.step(at(1001), final_report(1));
     assert_eq!(
-        told,
+        actions,
         [
             GuardAction::Tell(ended(1, EndedHow::Code(0), false)),
             GuardAction::Tell(FromGuard::Gone { session: SESSION })
@@ -91,8 +91,8 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
 #[test]
 fn a_renewal_that_was_overtaken_takes_nothing_back() {
     let mut rules = guarded();
-    let kept = FromGuard::Renewed { session: SESSION, kill_at: at(1000) };
-    assert_eq!(rules.step(at(1), renew(SESSION, 500)), [GuardAction::Tell(kept)]);
+    let renewed = FromGuard::Renewed { session: SESSION, kill_at: at(1000) };
+    assert_eq!(rules.step(at(1), renew(SESSION, 500)), [GuardAction::Tell(renewed)]);
     assert_eq!(rules.next_deadline(), Some(at(1000)));
     assert_eq!(rules.step(at(999), GuardInput::Tick), []);
 }
@@ -102,12 +102,12 @@ fn a_reaper_that_does_not_obey_is_killed_and_its_run_counts_as_killed() {
     let mut rules = guarded();
     let kill = GuardInput::Node(ToGuard::Kill { run: run(1) });
     assert_eq!(rules.step(at(10), kill), [GuardAction::Order(run(1), ToReaper::Kill)]);
-    let patience = at(10).plus(REAPER_PATIENCE);
-    assert_eq!(rules.next_deadline(), Some(patience));
-    assert_eq!(rules.step(patience, GuardInput::Tick), [GuardAction::KillReaper(run(1))]);
-    assert_eq!(rules.step(patience, GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
-    let told = rules.step(patience, GuardInput::OrphansGone);
-    assert_eq!(told, [GuardAction::Tell(ended(1, EndedHow::Signal(Signal::KILL), true))]);
+    let deadline = at(10).plus(REAPER_KILL_TIMEOUT);
+    assert_eq!(rules.next_deadline(), Some(deadline));
+    assert_eq!(rules.step(deadline, GuardInput::Tick), [GuardAction::KillReaper(run(1))]);
+    assert_eq!(rules.step(deadline, GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
+    let actions = rules.step(deadline, GuardInput::OrphansGone);
+    assert_eq!(actions, [GuardAction::Tell(ended(1, EndedHow::Signal(Signal::KILL), true))]);
 }
 
 #[test]
@@ -126,13 +126,13 @@ fn a_stop_ends_after_its_grace_also_where_the_program_never_began_to_run() {
 }
 
 #[test]
-fn a_reaper_that_is_gone_without_a_last_word_is_lost_once_its_orphans_are_gone() {
+fn a_reaper_that_is_gone_without_a_final_report_is_lost_once_its_orphans_are_gone() {
     let mut rules = guarded();
     assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
-    let told = rules.step(at(11), GuardInput::OrphansGone);
-    assert_eq!(told, [GuardAction::Tell(ended(1, EndedHow::ReaperLost, false))]);
+    let actions = rules.step(at(11), GuardInput::OrphansGone);
+    assert_eq!(actions, [GuardAction::Tell(ended(1, EndedHow::ReaperLost, false))]);
     let mut rules = guarded();
-    rules.step(at(10), last_word(1));
+    rules.step(at(10), final_report(1));
     assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [], "after its last word it may go");
 }
 
@@ -140,7 +140,7 @@ fn a_reaper_that_is_gone_without_a_last_word_is_lost_once_its_orphans_are_gone()
 fn the_death_of_the_node_is_reported_when_the_last_run_is_gone() {
     let mut rules = guarded();
     assert_eq!(rules.step(at(10), GuardInput::NodeGone), [GuardAction::Order(run(1), ToReaper::Kill)]);
-    let actions = rules.step(at(11), last_word(1));
+    let actions = rules.step(at(11), final_report(1));
     assert_eq!(actions.last(), Some(&GuardAction::End(vec![SESSION])));
     assert_eq!(rules.step(at(12), GuardInput::Tick), [], "once");
 }
@@ -151,12 +151,12 @@ fn a_node_that_left_or_ended_its_session_gets_no_obituary() {
     rules.step(at(10), GuardInput::Node(ToGuard::Leave));
     assert_eq!(rules.step(at(10), start(2, SESSION)), refused(2));
     rules.step(at(11), GuardInput::NodeGone);
-    assert_eq!(rules.step(at(12), last_word(1)).last(), Some(&GuardAction::End(vec![])));
+    assert_eq!(rules.step(at(12), final_report(1)).last(), Some(&GuardAction::End(vec![])));
 
     let mut rules = guarded();
     let over = GuardInput::Node(ToGuard::EndSession { session: SESSION });
     assert_eq!(rules.step(at(10), over), [GuardAction::Order(run(1), ToReaper::Kill)]);
-    rules.step(at(11), last_word(1));
+    rules.step(at(11), final_report(1));
     assert_eq!(rules.step(at(12), GuardInput::NodeGone), [GuardAction::End(vec![])]);
 }
 
@@ -164,27 +164,27 @@ fn a_node_that_left_or_ended_its_session_gets_no_obituary() {
 fn a_fenced_session_is_still_named_since_the_cluster_may_wait_for_its_lease() {
     let mut rules = guarded();
     rules.step(at(1000), GuardInput::Tick);
-    rules.step(at(1001), last_word(1));
+    rules.step(at(1001), final_report(1));
     assert_eq!(rules.step(at(1002), GuardInput::NodeGone), [GuardAction::End(vec![SESSION])]);
 }
 
 /// A guard with two runs under [`SESSION`], whose kill time is 1000. Only run 2 survives a disconnect.
-fn keeping() -> GuardRules {
+fn with_survivor() -> GuardRules {
     let mut rules = guarded();
-    let order = kept(2);
+    let order = surviving(2);
     assert_eq!(rules.step(at(0), GuardInput::Node(ToGuard::Start(order.clone()))), [GuardAction::Fork(order)]);
     rules
 }
 
-fn kept(number: u64) -> StartOrder {
+fn surviving(number: u64) -> StartOrder {
     StartOrder { outlives: Outlives::Always, ..order(number, SESSION) }
 }
 
 #[test]
-fn what_is_kept_outlives_its_session_and_ends_by_an_order_of_its_own() {
-    for by_word in [false, true] {
-        let mut rules = keeping();
-        let (now, event) = if by_word {
+fn a_surviving_run_outlives_its_session_and_ends_by_an_order_of_its_own() {
+    for by_order in [false, true] {
+        let mut rules = with_survivor();
+        let (now, event) = if by_order {
             (10, GuardInput::Node(ToGuard::EndSession { session: SESSION }))
         } else {
             (1000, GuardInput::Tick)
@@ -193,40 +193,40 @@ fn what_is_kept_outlives_its_session_and_ends_by_an_order_of_its_own() {
         assert_eq!(actions.last(), Some(&GuardAction::Order(run(1), ToReaper::Kill)));
         assert!(!actions.contains(&GuardAction::Order(run(2), ToReaper::Kill)), "{actions:?}");
         let gone = GuardAction::Tell(FromGuard::Gone { session: SESSION });
-        assert_eq!(rules.step(at(now), last_word(1)).last(), Some(&gone), "nothing else is left");
+        assert_eq!(rules.step(at(now), final_report(1)).last(), Some(&gone), "nothing else is left");
         assert_eq!(rules.step(at(now), start(3, SESSION)), refused(3), "what is over stays over");
         let stop = ToGuard::Stop { run: run(2), signal: Signal::TERM, grace: None };
         let ordered = GuardAction::Order(run(2), ToReaper::Stop { signal: Signal::TERM, grace: None });
         assert_eq!(rules.step(at(60_000), GuardInput::Node(stop)), [ordered]);
         let ended = GuardAction::Tell(ended(2, EndedHow::Code(0), false));
-        assert_eq!(rules.step(at(60_001), last_word(2)), [ended]);
+        assert_eq!(rules.step(at(60_001), final_report(2)), [ended]);
     }
 }
 
 #[test]
-fn a_probe_of_what_is_kept_starts_after_its_session_while_the_child_runs() {
-    let mut rules = keeping();
+fn a_probe_of_a_surviving_run_starts_after_its_session_while_the_child_runs() {
+    let mut rules = with_survivor();
     rules.step(at(1000), GuardInput::Tick);
-    let probe = |number, probe| StartOrder { run: RunId { probe, ..run(number) }, ..kept(number) };
+    let probe = |number, probe| StartOrder { run: RunId { probe, ..run(number) }, ..surviving(number) };
     let starts = |rules: &mut GuardRules, order: StartOrder| {
         rules.step(at(1010), GuardInput::Node(ToGuard::Start(order.clone()))).contains(&GuardAction::Fork(order))
     };
     assert!(starts(&mut rules, probe(2, 1)));
     assert!(!starts(&mut rules, probe(1, 1)), "run 1 is not kept");
-    rules.step(at(1010), last_word(2));
+    rules.step(at(1010), final_report(2));
     assert!(!starts(&mut rules, probe(2, 2)), "nothing is there to be probed");
 }
 
 #[test]
-fn the_death_of_the_node_kills_what_is_kept_and_names_every_session_it_may_count_under() {
-    let mut rules = keeping();
+fn the_death_of_the_node_kills_surviving_runs_and_names_every_session_they_may_belong_to() {
+    let mut rules = with_survivor();
     rules.step(at(1000), GuardInput::Tick);
-    rules.step(at(1001), last_word(1));
+    rules.step(at(1001), final_report(1));
     rules.step(at(1002), renew(SessionId(5), 3000));
     rules.step(at(1003), GuardInput::Node(ToGuard::EndSession { session: SessionId(5) }));
     assert_eq!(rules.step(at(2000), GuardInput::NodeGone), [GuardAction::Order(run(2), ToReaper::Kill)]);
     let end = GuardAction::End(vec![SessionId(5), SESSION]);
-    assert_eq!(rules.step(at(2001), last_word(2)).last(), Some(&end), "the newest first");
+    assert_eq!(rules.step(at(2001), final_report(2)).last(), Some(&end), "the newest first");
 }
 
 const LIMIT: StopLimit =
@@ -269,8 +269,8 @@ fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it(
     rules.step(at(33_000), GuardInput::Node(ToGuard::Stop { run: run(1), signal: Signal::TERM, grace: None }));
     assert_eq!(rules.next_deadline(), Some(at(36_000)));
     assert_eq!(rules.step(at(36_000), GuardInput::Tick), [GuardAction::Order(run(1), ToReaper::Kill)]);
-    rules.step(at(36_001), last_word(1));
-    assert!(rules.deadlines.is_empty() && rules.sessions.len() == 1 && rules.kept_runs == 0);
+    rules.step(at(36_001), final_report(1));
+    assert!(rules.deadlines.is_empty() && rules.sessions.len() == 1 && rules.surviving_runs == 0);
 }
 
 #[test]
@@ -299,12 +299,12 @@ fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
 #[test]
 fn only_a_run_that_may_run_twice_starts_without_a_session() {
     let mut rules = with_limit(LIMIT);
-    rules.step(at(3000), last_word(1));
+    rules.step(at(3000), final_report(1));
     assert_eq!(rules.step(at(3000), GuardInput::Node(ToGuard::Start(limited(LIMIT)))), refused(1));
     let again = StartOrder { outlives: Outlives::AndRestarts, ..order(2, SESSION) };
     for _ in 0..2 {
         let actions = rules.step(at(3000), GuardInput::Node(ToGuard::Start(again.clone())));
         assert_eq!(actions, [GuardAction::Fork(again.clone())]);
-        rules.step(at(3000), last_word(2));
+        rules.step(at(3000), final_report(2));
     }
 }

@@ -100,8 +100,8 @@ impl ChildDriver {
     }
 
     async fn introduce(&mut self, lock: OwnedFd) -> Result<(), ChildrenError> {
-        let word = ToGuard::Configure(self.configuration.clone());
-        let parcel = Parcel::with(&word, vec![lock])
+        let message = ToGuard::Configure(self.configuration.clone());
+        let parcel = Parcel::with(&message, vec![lock])
             .map_err(|error| ChildrenError::Io { what: "write to the guard", source: io::Error::other(error) })?;
         let mut buffer = Buffer::default();
         let answer = timeout(GUARD_START_LIMIT, async {
@@ -138,7 +138,7 @@ impl ChildDriver {
             let input = tokio::select! {
                 biased;
                 Some(renewal) = self.renewals.recv() => DriverInput::Order(Some(renewal)),
-                word = self.link.receive(&mut buffer) => DriverInput::Guard(word),
+                message = self.link.receive(&mut buffer) => DriverInput::Guard(message),
                 sent = self.link.send(front) => DriverInput::Sent(sent),
                 // Events come before orders, so that the guard's messages do not wait while hundreds of starts are
                 // prepared.
@@ -162,20 +162,20 @@ impl ChildDriver {
 
     fn take(&mut self, input: DriverInput) -> Option<DriverEnd> {
         match input {
-            DriverInput::Guard(Ok(Some(word))) => self.table.hear(word, &mut self.outbox),
+            DriverInput::Guard(Ok(Some(message))) => self.table.handle_guard_message(message, &mut self.outbox),
             DriverInput::Guard(Ok(None) | Err(_)) => {
                 return Some(if self.left && !self.killed_guard { DriverEnd::Goes } else { DriverEnd::GuardGone });
             }
             DriverInput::Sent(Ok(())) => self.outbox.sent(),
             // The guard is gone. The next read from its socket reports that.
             DriverInput::Sent(Err(_)) => self.outbox.clear(),
-            DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
+            DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.handle_order(renewal),
             DriverInput::Order(Some(order)) => {
                 // No order may overtake a renewal that was sent before it.
                 while let Ok(renewal) = self.renewals.try_recv() {
-                    self.obey(renewal);
+                    self.handle_order(renewal);
                 }
-                self.obey(order);
+                self.handle_order(order);
             }
             // The runner has ended during a shutdown. The remaining runs still get their grace period.
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
@@ -188,12 +188,12 @@ impl ChildDriver {
         }
         if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
             self.left = true;
-            self.outbox.say(&ToGuard::Leave);
+            self.outbox.push_small(&ToGuard::Leave);
         }
         None
     }
 
-    fn obey(&mut self, order: ChildOrder) {
+    fn handle_order(&mut self, order: ChildOrder) {
         let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
         match order {
             ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
@@ -215,15 +215,15 @@ impl ChildDriver {
                 let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
             }
             ChildOrder::Renew(session, kill_at) => {
-                self.outbox.say(&ToGuard::Renew { session, kill_at });
+                self.outbox.push_small(&ToGuard::Renew { session, kill_at });
             }
-            ChildOrder::EndSession(session) => self.outbox.say(&ToGuard::EndSession { session }),
+            ChildOrder::EndSession(session) => self.outbox.push_small(&ToGuard::EndSession { session }),
             ChildOrder::SetVoters(voters) => {
                 self.configuration.voters = voters;
-                self.outbox.say(&ToGuard::Configure(self.configuration.clone()));
+                self.outbox.push_small(&ToGuard::Configure(self.configuration.clone()));
             }
-            ChildOrder::TellGuard(word) => self.outbox.say(&word),
-            ChildOrder::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
+            ChildOrder::SendToGuard(message) => self.outbox.push_small(&message),
+            ChildOrder::CallGuard(number) => self.outbox.push_small(&ToGuard::Call { number }),
             ChildOrder::KillGuard => {
                 // The guard does not exit cleanly now, so the node must sweep for the processes that it leaves.
                 self.killed_guard = true;

@@ -31,7 +31,7 @@ impl GuardLink {
                 self.socket.try_io(Interest::READABLE, || socket::receive::<FromGuard>(&self.socket, &mut buffer.0));
             match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                received => return Ok(received?.map(|(word, _)| word)),
+                received => return Ok(received?.map(|(message, _)| message)),
             }
         }
     }

@@ -42,13 +42,13 @@ enum Replaced {
 impl GuardQueue {
     /// Queues a message with its descriptors. Renewals and pings replace older ones that still wait. Fails if the
     /// message is too large.
-    pub fn push(&mut self, word: &ToGuard, descriptors: Vec<OwnedFd>) -> Result<(), String> {
-        let parcel = Parcel::with(word, descriptors).map_err(|error| error.to_string())?;
-        if let ToGuard::Start(order) = word {
+    pub fn push(&mut self, message: &ToGuard, descriptors: Vec<OwnedFd>) -> Result<(), String> {
+        let parcel = Parcel::with(message, descriptors).map_err(|error| error.to_string())?;
+        if let ToGuard::Start(order) = message {
             self.starts.push_back((order.run, parcel));
             return Ok(());
         }
-        let tag = match word {
+        let tag = match message {
             ToGuard::Renew { session, .. } => Some(Replaced::Renewal(*session)),
             ToGuard::Call { .. } => Some(Replaced::Call),
             _ => None,
@@ -64,9 +64,9 @@ impl GuardQueue {
     }
 
     /// Queues a message of a kind that is always small and has no descriptors.
-    pub fn say(&mut self, word: &ToGuard) {
-        if let Err(error) = self.push(word, Vec::new()) {
-            tracing::error!(?word, error, "a message for the guard cannot be written");
+    pub fn push_small(&mut self, message: &ToGuard) {
+        if let Err(error) = self.push(message, Vec::new()) {
+            tracing::error!(word = ?message, error, "a message for the guard cannot be written");
         }
     }
 
@@ -148,7 +148,7 @@ mod tests {
     fn a_call_waits_behind_a_few_starts_and_not_behind_hundreds() {
         let mut outbox = with_starts(300);
         assert_eq!(send(&mut outbox), STARTS_AT_ONCE);
-        outbox.say(&ToGuard::Call { number: 1 });
+        outbox.push_small(&ToGuard::Call { number: 1 });
         assert_eq!(send(&mut outbox), 1, "the call, and no start until one is answered");
         outbox.start_answered(run(1));
         outbox.start_answered(run(1));

@@ -25,10 +25,10 @@ pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: P
                 after(spec.every, network_check::run(check, &headers, &prober.ports, spec.timeout)).await
             }
         };
-        let heard = notices.now();
-        let is_excused = heard.excused_until().is_some_and(|until| until > Instant::now());
+        let state = notices.now();
+        let is_excused = state.excused_until().is_some_and(|until| until > Instant::now());
         failed = if result.is_ok() || is_excused { 0 } else { failed.saturating_add(1) };
-        if heard.is_triggered {
+        if state.is_triggered {
             reports.send(Err(TRIGGERED.into()));
         } else if result.is_ok() || failed >= spec.failures {
             reports.send(result);
@@ -44,15 +44,15 @@ async fn after(pause: Duration, check: impl Future<Output = CheckResult>) -> Che
 async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: CheckReports<'_>) {
     let began = Instant::now();
     loop {
-        let (heard, now) = (notices.now(), Instant::now());
-        let silence = heard.watchdog_interval.unwrap_or(spec.every) * spec.failures + spec.timeout;
-        let since = heard.pinged_at.into_iter().chain(heard.reset_at).fold(began, Instant::max);
-        let end = heard.excused_until().into_iter().fold(since + silence, Instant::max);
-        if heard.is_triggered {
+        let (state, now) = (notices.now(), Instant::now());
+        let silence = state.watchdog_interval.unwrap_or(spec.every) * spec.failures + spec.timeout;
+        let since = state.pinged_at.into_iter().chain(state.reset_at).fold(began, Instant::max);
+        let end = state.excused_until().into_iter().fold(since + silence, Instant::max);
+        if state.is_triggered {
             reports.send(Err(TRIGGERED.into()));
         } else if end <= now {
             reports.send(Err(format!("got no WATCHDOG=1 for {silence:?}")));
-        } else if heard.pinged_at.is_some_and(|at| at >= began) {
+        } else if state.pinged_at.is_some_and(|at| at >= began) {
             reports.send(Ok(()));
         }
         tokio::select! {

@@ -18,13 +18,13 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// The runs whose new files are being installed.
 pub struct Reloads {
     files: NodeFiles,
-    under_way: BTreeMap<Incarnation, AbortHandle>,
+    in_progress: BTreeMap<Incarnation, AbortHandle>,
     tasks: JoinSet<(Incarnation, bool)>,
 }
 
 impl Reloads {
     pub fn new(files: NodeFiles) -> Self {
-        Self { files, under_way: BTreeMap::new(), tasks: JoinSet::new() }
+        Self { files, in_progress: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
     /// Begins to install the files of `spec`, and cancels the installation for an earlier spec.
@@ -39,21 +39,21 @@ impl Reloads {
             (run, false)
         };
         self.cancel(run);
-        self.under_way.insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
+        self.in_progress.insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
     }
 
     /// Cancels the installation for a run that ends, so that its files do not replace those of its successor.
     pub fn cancel(&mut self, run: Incarnation) {
-        self.under_way.remove(&run).iter().for_each(AbortHandle::abort);
+        self.in_progress.remove(&run).iter().for_each(AbortHandle::abort);
     }
 
     /// Waits for the next installation to finish. Returns its run, and whether it succeeded. This is cancel-safe.
     pub async fn next(&mut self) -> Option<(Incarnation, bool)> {
         loop {
             if let Ok((task, (run, has_files))) = self.tasks.join_next_with_id().await?
-                && self.under_way.get(&run).is_some_and(|newest| newest.id() == task)
+                && self.in_progress.get(&run).is_some_and(|newest| newest.id() == task)
             {
-                self.under_way.remove(&run);
+                self.in_progress.remove(&run);
                 return Some((run, has_files));
             }
         }

@@ -152,7 +152,7 @@ impl LocalRun {
     }
 
     /// Starts to read the run's notifications, and adds the run to the board.
-    pub fn attend(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
+    pub fn begin_watching(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
         let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
         let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
             return;
@@ -244,19 +244,19 @@ impl LocalRun {
     }
 
     /// Whether the run ended because it was killed for its [`KillReason`], and not earlier for another reason.
-    fn is_executed(&self, ending: &RunEnding) -> bool {
+    fn was_killed_for_verdict(&self, ending: &RunEnding) -> bool {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }
 
     /// The numbers of the deliveries that may have caused the run's end.
     pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
         let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
-        if self.is_executed(ending) { blamed } else { started }
+        if self.was_killed_for_verdict(ending) { blamed } else { started }
     }
 
     /// How the run ended, in the form that the cluster gets.
     pub fn how(&self, ending: RunEnding) -> ExitHow {
-        if let Some(verdict) = self.verdict.as_ref().filter(|_| self.is_executed(&ending)) {
+        if let Some(verdict) = self.verdict.as_ref().filter(|_| self.was_killed_for_verdict(&ending)) {
             return match verdict {
                 KillReason::Unready(within) => ExitHow::Unready(*within),
                 KillReason::Hung { limit, .. } => ExitHow::Hung(*limit),

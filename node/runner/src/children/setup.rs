@@ -90,7 +90,7 @@ impl RunSetup {
     }
 
     /// Whether the run survives the end of its session.
-    pub fn is_kept(&self) -> bool {
+    pub fn survives_disconnect(&self) -> bool {
         self.outlives != Outlives::Never
     }
 
@@ -103,13 +103,13 @@ impl RunSetup {
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }
-        let words = std::iter::once(&command.program).chain(&command.args).cloned();
+        let arguments = std::iter::once(&command.program).chain(&command.args).cloned();
         StartOrder {
             run: RunId { incarnation: self.incarnation, probe },
             session: self.session,
             command: match &self.container {
-                Some(plan) => plan.command(probe > 0, words.skip(command.program.is_empty().into())),
-                None => words.collect(),
+                Some(plan) => plan.command(probe > 0, arguments.skip(command.program.is_empty().into())),
+                None => arguments.collect(),
             },
             environment: self.environment.clone(),
             folder: self.folder.as_os_str().as_bytes().to_vec(),

@@ -166,8 +166,8 @@ impl RunTable {
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (mut pipes, mut ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        if let Some(patience) = spec.abandon_after().filter(|_| spec.is_attached) {
-            let attached = self.board.tasks.open(path, incarnation, patience);
+        if let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) {
+            let attached = self.board.tasks.open(path, incarnation, abandon_after);
             let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
             pipes = pipes.attached(output);
             ends.push(input);
@@ -329,7 +329,7 @@ impl RunTable {
         if outbox.withdraw(run) {
             return self.not_started(incarnation);
         }
-        outbox.say(&ToGuard::Stop { run, signal, grace });
+        outbox.push_small(&ToGuard::Stop { run, signal, grace });
     }
 
     /// Orders a stop of all runs, and refuses all further starts.
@@ -349,7 +349,7 @@ impl RunTable {
 
     fn kill_run(&mut self, run: RunId, outbox: &mut GuardQueue) {
         if !outbox.withdraw(run) {
-            return outbox.say(&ToGuard::Kill { run });
+            return outbox.push_small(&ToGuard::Kill { run });
         }
         match run.probe {
             0 => self.not_started(run.incarnation),
@@ -369,28 +369,28 @@ impl RunTable {
             io::Error::other(format!("run {incarnation} has no process here: it has not started yet, or it has ended"))
         })?;
         run.terminated_by_operator |= signal == Signal::TERM;
-        outbox.say(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
+        outbox.push_small(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
         Ok(Signalled { incarnation, pid: process.pid })
     }
 
     /// Handles a message from the guard.
-    pub fn hear(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
-        self.sort(word, outbox);
+    pub fn handle_guard_message(&mut self, message: FromGuard, outbox: &mut GuardQueue) {
+        self.dispatch_guard_message(message, outbox);
         self.publish_gone_sessions();
     }
 
-    fn sort(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
-        if let FromGuard::Started { run, .. } | FromGuard::NotStarted { run } | FromGuard::Ended { run, .. } = word {
+    fn dispatch_guard_message(&mut self, message: FromGuard, outbox: &mut GuardQueue) {
+        if let FromGuard::Started { run, .. } | FromGuard::NotStarted { run } | FromGuard::Ended { run, .. } = message {
             outbox.start_answered(run);
         }
-        match word {
+        match message {
             FromGuard::Configured => {}
             FromGuard::Renewed { .. } | FromGuard::Here { .. } | FromGuard::Fenced { .. } => {
-                self.events.push_back(ChildEvent::Guard(word));
+                self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Overdue { run } => {
                 self.runs.entry(run.incarnation).and_modify(LocalRun::note_stop_by_guard);
-                self.events.push_back(ChildEvent::Guard(word));
+                self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Gone { session } => {
                 self.gone.insert(session);
@@ -419,17 +419,17 @@ impl RunTable {
             pid,
             is_ready,
         }));
-        run.attend(incarnation, &self.report, &self.board);
+        run.begin_watching(incarnation, &self.report, &self.board);
         run.start_checks(incarnation, &self.report);
         if let (Some(worker), Ready::Started, false) = (&run.worker, &run.spec.ready, run.stopping) {
             worker.begun();
         }
-        self.tell_worker_ready(incarnation);
+        self.report_worker_ready(incarnation);
     }
 
     /// Reports the readiness of a worker, but only after the start of its process was reported. A fast worker may
     /// declare its readiness before the guard reports the start.
-    fn tell_worker_ready(&mut self, incarnation: Incarnation) {
+    fn report_worker_ready(&mut self, incarnation: Incarnation) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if run.process.is_none() || run.end.is_some() || run.stopping {
             return;
@@ -509,7 +509,7 @@ impl RunTable {
     /// output is read.
     fn publish_gone_sessions(&mut self) {
         let runs = &self.runs;
-        let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.is_kept();
+        let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.survives_disconnect();
         let over = |session: &SessionId| !runs.values().any(|run| counts(run, *session));
         for session in self.gone.extract_if(.., over) {
             self.events.push_back(ChildEvent::Guard(FromGuard::Gone { session }));
@@ -543,7 +543,7 @@ impl RunTable {
             RunReport::Extend(time) => {
                 if let Some(latest) = run.latest_kill {
                     let time = time.min(latest.saturating_duration_since(Instant::now()));
-                    outbox.say(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
+                    outbox.push_small(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
                 }
             }
             // The check that asked for this probe has been replaced.
@@ -565,7 +565,7 @@ impl RunTable {
             RunReport::DelayOver => run.is_delayed = false,
             RunReport::WorkerReady(readiness) => {
                 run.worker_ready = Some(readiness);
-                self.tell_worker_ready(incarnation);
+                self.report_worker_ready(incarnation);
             }
             RunReport::Settled(settlements) => {
                 self.events.push_back(ChildEvent::Settled { incarnation, settlements });

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 /// Connections count as idle after at least this long without activity.
 const QUIET: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The flag that the client sent the last bytes, so it probably waits for an answer.
 const ASKED: u8 = 1;
@@ -38,7 +38,7 @@ impl RunTraffic {
         let quiet = QUIET.max(drain / 5);
         let last = || self.began + Duration::from_millis(self.last.load(Ordering::SeqCst));
         while self.busy.load(Ordering::SeqCst) > 0 || last().elapsed() < quiet {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -23,13 +23,13 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2
 #[derive(Clone)]
 pub(super) struct Downloads {
     cache: FileFolder,
-    under_way: SharedWork<(Checksum, String, CheckHeaders)>,
+    in_progress: SharedWork<(Checksum, String, CheckHeaders)>,
     turns: Arc<Semaphore>,
 }
 
 impl Downloads {
     pub fn new(cache: FileFolder) -> Self {
-        Self { cache, under_way: SharedWork::default(), turns: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self { cache, in_progress: SharedWork::default(), turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
     /// Returns when the file is in the cache. If the caller gives up, the download continues.
@@ -45,7 +45,7 @@ impl Downloads {
             let _turn = turns.acquire().await;
             on_own_thread(move || download(checksum, &from, &headers, &cache)).await
         };
-        let result = self.under_way.finish(key, work).await;
+        let result = self.in_progress.finish(key, work).await;
         result.map_err(|why| format!("cannot download {:?} from {}: {why}", file.to, host(&url)))
     }
 }

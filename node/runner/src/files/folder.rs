@@ -137,7 +137,7 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
 }
 
 /// Fails if writing this many more bytes would leave too little space on the disk of this file.
-pub(super) fn ensure_room(file: &File, bytes: u64) -> io::Result<()> {
+pub(super) fn ensure_free_space(file: &File, bytes: u64) -> io::Result<()> {
     let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
     let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     if free.saturating_sub(bytes) < RESERVE.min(size / 10) {
@@ -152,7 +152,7 @@ pub struct SparingWriter<'f>(pub &'f File);
 
 impl Write for SparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        ensure_room(self.0, bytes.len() as u64)?;
+        ensure_free_space(self.0, bytes.len() as u64)?;
         self.0.write(bytes)
     }
 

@@ -37,10 +37,10 @@ impl NodeFiles {
     ) -> Result<(), String> {
         let cannot_write = |error| format!("cannot write its files: {error}");
         let (data, known) = (self.data.clone(), spec.clone());
-        let look = move |folder: super::ChildFolder| {
+        let check = move |folder: super::ChildFolder| {
             Ok(unpacked::are_installed(&data, &known.packages, &mut folder.writer().map_err(cannot_write)?))
         };
-        let are_installed = self.in_folder(child, look).await?;
+        let are_installed = self.in_folder(child, check).await?;
         for package in spec.all_packages().filter(|package| !are_installed || package.kind == PackageKind::Image) {
             let _shown = self.awaited.add(path, run, name_of(package));
             self.unpack(package, spec).await?;

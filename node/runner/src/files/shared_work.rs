@@ -37,17 +37,17 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
                     report.send_replace(Some(result.clone()));
                     tokio::time::sleep(QUESTION_LIMIT).await;
                 }
-                all.under_way().remove(&key);
+                all.in_progress().remove(&key);
                 report.send_replace(Some(result));
             });
             outcome
         };
-        let mut outcome = self.under_way().entry(key.clone()).or_insert_with(begin).clone();
+        let mut outcome = self.in_progress().entry(key.clone()).or_insert_with(begin).clone();
         let result = outcome.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
         result.unwrap_or_else(|| Err("the node is stopping".into()))
     }
 
-    fn under_way(&self) -> MutexGuard<'_, BTreeMap<K, watch::Receiver<Outcome>>> {
+    fn in_progress(&self) -> MutexGuard<'_, BTreeMap<K, watch::Receiver<Outcome>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -20,7 +20,7 @@ use pando_protocol::package::{Package, PackageKind};
 use rustix::fs::{FlockOperation, flock};
 
 use super::archive::Unpacker;
-use super::folder::{FileFolder, SparingWriter, ensure_room};
+use super::folder::{FileFolder, SparingWriter, ensure_free_space};
 use super::image;
 use super::writer::{FolderWriter, below};
 
@@ -141,7 +141,7 @@ fn copy(from: &Path, to: &Path, child: &mut FolderWriter) -> io::Result<()> {
         return child.folder(to)?.set_permissions(metadata.permissions());
     }
     let mut target = child.file(to)?;
-    ensure_room(&target, metadata.len())?;
+    ensure_free_space(&target, metadata.len())?;
     // `io::copy` lets the kernel do the copy, which shares the blocks if the file system supports that.
     io::copy(&mut File::open(from)?, &mut target)?;
     target.set_modified(metadata.modified()?)?;

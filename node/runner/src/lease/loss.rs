@@ -60,7 +60,7 @@ impl LeaseLoss {
 
 impl Circumstances {
     /// The reason for the loss, and a sentence for the log that tells the operator what to check.
-    pub fn judge(&self) -> (LeaseLoss, String) {
+    pub fn diagnose(&self) -> (LeaseLoss, String) {
         let Self { lease, pause, ran_out, unreachable, voters, disk } = self;
         if *pause > *lease / 2 {
             let why = format!(
@@ -100,7 +100,7 @@ mod tests {
         let reason = |pause, ran_out, unreachable: &[&str]| {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
             let (lease, pause) = (Duration::from_secs(2), Duration::from_millis(pause));
-            Circumstances { lease, pause, ran_out, unreachable, voters: 3, disk: None }.judge().0
+            Circumstances { lease, pause, ran_out, unreachable, voters: 3, disk: None }.diagnose().0
         };
         assert_eq!(reason(1_900, true, &["n2", "n3"]), LeaseLoss::NodeStalled);
         assert_eq!(reason(200, true, &["n2", "n3"]), LeaseLoss::MajorityUnreachable);
@@ -110,14 +110,14 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_named_unless_a_pause_of_the_node_explains_it() {
-        let judge = |pause, delay| {
+        let diagnose = |pause, delay| {
             let [lease, pause, delay] = [2_000, pause, delay].map(Duration::from_millis);
             let disk = Some(("/data".into(), delay));
-            Circumstances { lease, pause, ran_out: true, unreachable: Vec::new(), voters: 3, disk }.judge()
+            Circumstances { lease, pause, ran_out: true, unreachable: Vec::new(), voters: 3, disk }.diagnose()
         };
-        let (reason, why) = judge(200, 1_500);
+        let (reason, why) = diagnose(200, 1_500);
         assert!(reason == LeaseLoss::DiskStalled && why.contains("an operation in /data took 1.5s"), "{why}");
-        assert_eq!(judge(200, 20).0, LeaseLoss::LeaderSilent);
-        assert_eq!(judge(900, 900).0, LeaseLoss::LeaderSilent);
+        assert_eq!(diagnose(200, 20).0, LeaseLoss::LeaderSilent);
+        assert_eq!(diagnose(900, 900).0, LeaseLoss::LeaderSilent);
     }
 }

@@ -223,7 +223,7 @@ impl RunOutput {
         }
         // The client of an attached run gets the output directly, so that run need not wait for the log.
         if self.is_awaited && self.attached.is_none() && self.lost == 0 {
-            _ = timeout(AWAITED_LIMIT, self.writer.room()).await;
+            _ = timeout(AWAITED_LIMIT, self.writer.wait_for_space()).await;
         }
         let (path, at) = (self.path.clone(), SystemTime::now());
         let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };

@@ -220,9 +220,9 @@ impl LogCursor {
             self.files = files.split_off(first);
             return Ok(());
         }
-        let is_unread = |file: &LogFile| match file.series == position.series {
+        let is_unread = |file: &LogFile| match file.segment_chain == position.series {
             true => file.start > position.offset,
-            false => file.series == end.series,
+            false => file.segment_chain == end.series,
         };
         self.files = files.split_off(files.iter().position(is_unread).unwrap_or(files.len()));
         self.skip_to(self.files.first().map_or(end, |file| file.at(file.start)));

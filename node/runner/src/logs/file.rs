@@ -89,7 +89,8 @@ pub fn name(folder: &Path, number: u32) -> PathBuf {
 #[derive(Debug)]
 pub struct LogFile {
     file: File,
-    pub series: u32,
+    /// The id of the chain of segments that this file belongs to.
+    pub segment_chain: u32,
     /// The offset of the file's first byte in its chain of segments.
     pub start: u64,
     /// The offset up to which the file is read. At first this is the file's end at the time of opening.
@@ -112,7 +113,7 @@ impl LogFile {
         }
         let LogPosition { series, offset } =
             parse_header(&head).unwrap_or_else(|| LogPosition { series: crc32c::crc32c(&head), offset: 0 });
-        Ok(Some(Self { series, start: offset, end: offset + file.metadata()?.len(), file }))
+        Ok(Some(Self { segment_chain: series, start: offset, end: offset + file.metadata()?.len(), file }))
     }
 
     /// Opens all files of the log in `folder`, the oldest first.
@@ -121,7 +122,7 @@ impl LogFile {
         for number in 0..LOG_FILES {
             let Some(file) = Self::open(&name(folder, number))? else { continue };
             // A concurrent rotation can show the same file under two names, so skip duplicates.
-            if files.iter().all(|newer| newer.series != file.series || newer.start > file.start) {
+            if files.iter().all(|newer| newer.segment_chain != file.segment_chain || newer.start > file.start) {
                 files.insert(0, file);
             }
         }
@@ -129,11 +130,11 @@ impl LogFile {
     }
 
     pub fn at(&self, offset: u64) -> LogPosition {
-        LogPosition { series: self.series, offset }
+        LogPosition { series: self.segment_chain, offset }
     }
 
     pub fn contains(&self, position: LogPosition) -> bool {
-        position.series == self.series && (self.start..=self.end).contains(&position.offset)
+        position.series == self.segment_chain && (self.start..=self.end).contains(&position.offset)
     }
 
     /// The bytes between two offsets in the chain of segments. The result is shorter if the file was truncated.

@@ -31,7 +31,7 @@ use super::{LOG_FILES, log_folder, unwritten};
 const WAITING_BATCHES: usize = 128;
 /// How long a batch waits for space in the queue before its lines are dropped. The child notices only that its pipe is
 /// full.
-const PATIENCE: Duration = Duration::from_millis(100);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A line of a child, or a part of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,16 +100,16 @@ impl LogWriter {
     ///
     /// If the queue stays full, the error is the number of lost lines, including those that were lost before.
     pub async fn write(&self, batch: LogBatch) -> Result<(), u64> {
-        let patience = if batch.lost > 0 { Duration::ZERO } else { PATIENCE };
-        let Ok(Ok(room)) = timeout(patience, self.queue.reserve()).await else {
+        let wait = if batch.lost > 0 { Duration::ZERO } else { QUEUE_TIMEOUT };
+        let Ok(Ok(permit)) = timeout(wait, self.queue.reserve()).await else {
             return Err(batch.lost + batch.lines.len() as u64);
         };
-        room.send(LogJob::Write(batch));
+        permit.send(LogJob::Write(batch));
         Ok(())
     }
 
     /// Waits until the queue has space. The caller needs a deadline, because a disk may hang.
-    pub async fn room(&self) {
+    pub async fn wait_for_space(&self) {
         _ = self.queue.reserve().await;
     }
 

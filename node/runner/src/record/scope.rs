@@ -70,7 +70,7 @@ impl ProcessScope {
     }
 
     /// Encodes the scope as a text without spaces, which [`Self::from_str`] parses.
-    pub fn to_word(&self) -> String {
+    pub fn encode(&self) -> String {
         let Self { boot, device, inode, pid_namespace, user, machine } = self;
         let machine = machine.as_deref().unwrap_or(NO_MACHINE);
         format!("{boot},{device},{inode},{pid_namespace},{user},{machine}")
@@ -80,8 +80,8 @@ impl ProcessScope {
 impl FromStr for ProcessScope {
     type Err = ();
 
-    fn from_str(word: &str) -> Result<Self, ()> {
-        let parts: Vec<&str> = word.split(',').collect();
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let parts: Vec<&str> = text.split(',').collect();
         let [boot, device, inode, pid_namespace, user, machine] = parts[..] else { return Err(()) };
         let number = |text: &str| text.parse::<u64>().map_err(|_| ());
         if boot.is_empty() || !(machine == NO_MACHINE || is_machine_id(machine)) {
@@ -108,7 +108,7 @@ fn is_machine_id(text: &str) -> bool {
 pub(crate) mod tests {
     use super::*;
 
-    pub fn place() -> ProcessScope {
+    pub fn example_scope() -> ProcessScope {
         ProcessScope {
             boot: "b".into(),
             device: 8,
@@ -121,13 +121,13 @@ pub(crate) mod tests {
 
     #[test]
     fn the_same_place_proves_and_every_difference_within_one_boot_proves_nothing() {
-        let here = place();
+        let here = example_scope();
         assert!(here.proves_over(&here));
         for other in [
-            ProcessScope { device: 9, ..place() },
-            ProcessScope { inode: 78, ..place() },
-            ProcessScope { pid_namespace: 1, ..place() },
-            ProcessScope { user: 0, ..place() },
+            ProcessScope { device: 9, ..example_scope() },
+            ProcessScope { inode: 78, ..example_scope() },
+            ProcessScope { pid_namespace: 1, ..example_scope() },
+            ProcessScope { user: 0, ..example_scope() },
         ] {
             assert!(!here.proves_over(&other), "{other:?}");
         }
@@ -135,27 +135,27 @@ pub(crate) mod tests {
 
     #[test]
     fn a_new_boot_proves_only_on_a_machine_that_is_known_to_be_the_same() {
-        let here = ProcessScope { boot: "next".into(), device: 9, user: 0, ..place() };
-        assert!(here.proves_over(&place()));
+        let here = ProcessScope { boot: "next".into(), device: 9, user: 0, ..example_scope() };
+        assert!(here.proves_over(&example_scope()));
         let same_but = |change: fn(&mut ProcessScope)| {
-            let (mut here, mut former) = (here.clone(), place());
+            let (mut here, mut former) = (here.clone(), example_scope());
             change(&mut here);
             change(&mut former);
             here.proves_over(&former)
         };
-        assert!(!same_but(|place| place.machine = None), "two machines without an id are not the same");
-        assert!(!same_but(|place| place.pid_namespace = 1), "a container has the machine id of its image");
-        assert!(!here.proves_over(&ProcessScope { inode: 78, ..place() }), "a copy of the folder");
-        assert!(!here.proves_over(&ProcessScope { machine: Some("f".repeat(32)), ..place() }));
+        assert!(!same_but(|scope| scope.machine = None), "two machines without an id are not the same");
+        assert!(!same_but(|scope| scope.pid_namespace = 1), "a container has the machine id of its image");
+        assert!(!here.proves_over(&ProcessScope { inode: 78, ..example_scope() }), "a copy of the folder");
+        assert!(!here.proves_over(&ProcessScope { machine: Some("f".repeat(32)), ..example_scope() }));
     }
 
     #[test]
-    fn a_word_comes_back_and_what_is_none_is_refused() {
-        for place in [place(), ProcessScope { machine: None, ..place() }] {
-            assert_eq!(place.to_word().parse(), Ok(place));
+    fn an_encoded_scope_parses_again_and_invalid_text_is_refused() {
+        for scope in [example_scope(), ProcessScope { machine: None, ..example_scope() }] {
+            assert_eq!(scope.encode().parse(), Ok(scope));
         }
-        for word in ["", "b,8,77,1,0", "b,8,77,1,0,uninitialized", ",8,77,1,0,-", "b,8,x,1,0,-"] {
-            assert_eq!(word.parse::<ProcessScope>(), Err(()), "{word}");
+        for text in ["", "b,8,77,1,0", "b,8,77,1,0,uninitialized", ",8,77,1,0,-", "b,8,x,1,0,-"] {
+            assert_eq!(text.parse::<ProcessScope>(), Err(()), "{text}");
         }
     }
 }

@@ -57,7 +57,7 @@ impl<P: Processes> Runner<P> {
         session.runs.set_slots(self.facts.slots);
         for (incarnation, limit) in session.runs.confirm(desired) {
             let run = RunId { incarnation, probe: 0 };
-            self.processes.order(ChildOrder::TellGuard(ToGuard::Limit { run, session: session.id, limit }));
+            self.processes.order(ChildOrder::SendToGuard(ToGuard::Limit { run, session: session.id, limit }));
         }
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|ending| ending.incarnation).collect();
         for action in actions {
@@ -65,18 +65,18 @@ impl<P: Processes> Runner<P> {
                 Action::Start(wanted) => {
                     // Such a run starts only after the log shows that the runner has begun the session. Any observation
                     // shows that, so send an empty one.
-                    if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_spoken() {
+                    if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_observed() {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);
                     }
-                    session.runs.take_up(wanted, Instant::now());
+                    session.runs.schedule_start(wanted, Instant::now());
                 }
                 Action::Stop(ending) => {
                     if let Some(spec) = session.runs.spec_for_stop(&ending) {
                         self.processes.order(ChildOrder::Adapt(ending.incarnation, spec));
                     }
                     if !asked_for.contains(&ending.incarnation) {
-                        session.runs.give_up(ending.incarnation);
+                        session.runs.mark_orphaned(ending.incarnation);
                     }
                     session.runs.stopping(ending.incarnation);
                     self.processes.order(ChildOrder::Stop(ending.incarnation));
@@ -120,14 +120,14 @@ impl<P: Processes> Runner<P> {
 
     /// Without a session, this restarts the runs with `on_disconnect = "continue"` that have ended or are unhealthy.
     fn supervise_alone(&mut self) {
-        let Some(session) = self.kept.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
+        let Some(session) = self.survivors.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
             return;
         };
-        for incarnation in self.kept.runs.take_unhealthy() {
+        for incarnation in self.survivors.runs.take_unhealthy() {
             tracing::warn!(%incarnation, "stopping a child that fails its liveness check while this node is cut off");
             self.processes.order(ChildOrder::Stop(incarnation));
         }
-        for Wanted { path, incarnation, spec, .. } in self.kept.runs.take_due(Instant::now(), false) {
+        for Wanted { path, incarnation, spec, .. } in self.survivors.runs.take_due(Instant::now(), false) {
             debug_assert!(
                 spec.on_disconnect == pando_protocol::spec::OnDisconnect::Continue,
                 "{path} starts without a lease, but must not run twice"
@@ -149,14 +149,14 @@ impl<P: Processes> Runner<P> {
     }
 
     /// Handles an event of a run or of the guard.
-    pub(super) fn child(&mut self, event: ChildEvent) -> Result<(), RunnerError> {
+    pub(super) fn handle_child_event(&mut self, event: ChildEvent) -> Result<(), RunnerError> {
         match event {
             ChildEvent::GuardLost { nothing_left: true } => {
                 return Err(RunnerError::GuardLost { over: self.own_sessions() });
             }
             ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
             ChildEvent::Guard(FromGuard::Overdue { run }) => self.overdue(run.incarnation),
-            // `hear_guard` has handled the other messages of the guard.
+            // `handle_guard_event` has handled the other messages of the guard.
             ChildEvent::Guard(_) => {}
             ChildEvent::Observed(observation) => match observation {
                 Observation::Started { incarnation, .. } => self.started(incarnation, observation),
@@ -179,7 +179,7 @@ impl<P: Processes> Runner<P> {
                 }
                 if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
                     // The cluster accepts a worker's results only before its exit, so they go first.
-                    self.say_all_settled();
+                    self.flush_settlements();
                     let mut observation = Observation::Exited { path, incarnation, exit, started };
                     if matches!(self.state, SessionState::Asking(_)) || self.runs().was_unhealthy(incarnation) {
                         observation = self.runs().restart_after(observation);
@@ -197,20 +197,20 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         match &mut self.state {
             SessionState::Held(session) if session.runs.is_alive(incarnation) => {
-                let patience = (session.runs.delay(incarnation) / START_REPORTED_WITHIN).min(START_REPORTED_AT_LATEST);
-                session.observe_within(patience, &self.voters, now, observation);
+                let delay = (session.runs.delay(incarnation) / START_REPORTED_WITHIN).min(START_REPORTED_AT_LATEST);
+                session.observe_within(delay, &self.voters, now, observation);
             }
             _ => self.observe_alive(incarnation, observation),
         }
     }
 
     /// Sends the delayed observations if their time is up.
-    pub(super) fn say_due(&mut self) {
+    pub(super) fn send_due_observations(&mut self) {
         let now = self.processes.now();
         if let SessionState::Held(session) = &mut self.state
             && session.outbox.held_until().is_some_and(|until| until <= now)
         {
-            session.say_held(&self.voters, now);
+            session.send_delayed(&self.voters, now);
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) struct PendingSession {
     not_before: BootTime,
     /// If the last session may still have processes, the runner also waits for the guard to answer a ping with a higher
     /// number than this. That answer proves that the processes got SIGKILL.
-    after_call: u64,
+    after_ping: u64,
     /// The nonces that were replaced before anything was granted for them.
     earlier: VecDeque<u64>,
     late: Option<Box<LateGrant>>,
@@ -53,9 +53,9 @@ impl PendingSession {
     }
 
     /// Asks for the next session as soon as the processes of the last one are gone. Without that proof it asks from
-    /// `not_before` on, provided that the guard has answered a ping with a higher number than `after_call`.
-    pub(super) fn after_session(nonce: u64, not_before: BootTime, after_call: u64) -> Self {
-        Self { nonce, first: None, not_before, after_call, earlier: VecDeque::new(), late: None }
+    /// `not_before` on, provided that the guard has answered a ping with a higher number than `after_ping`.
+    pub(super) fn after_session(nonce: u64, not_before: BootTime, after_ping: u64) -> Self {
+        Self { nonce, first: None, not_before, after_ping, earlier: VecDeque::new(), late: None }
     }
 }
 
@@ -67,16 +67,16 @@ impl<P: Processes> Runner<P> {
         }
         let left = self.left();
         let SessionState::Asking(asking) = &mut self.state else { return };
-        let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_call);
+        let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_ping);
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
         }
         // A lease counts from the first sending of its nonce, because the leader may have received that copy. A grant
         // for a nonce that is half a lease old would be nearly over, so the runner takes a new nonce.
-        if asking.first.is_some_and(|first| now.since(first) > self.pace.lease / 2) {
+        if asking.first.is_some_and(|first| now.since(first) > self.times.lease / 2) {
             asking.earlier.truncate(EARLIER_NONCES - 1);
             asking.earlier.push_front(asking.nonce);
-            (asking.nonce, asking.first) = ((self.dice)(), None);
+            (asking.nonce, asking.first) = ((self.random)(), None);
         }
         asking.first.get_or_insert(now);
         let proven_over = self.record.sessions().into_iter().filter(|session| !left.contains(session)).collect();
@@ -84,7 +84,7 @@ impl<P: Processes> Runner<P> {
         let Facts { node, address, role, labels, slots, pid } = self.facts.clone();
         let request =
             SessionRequest { node, nonce: asking.nonce, address, role, labels, slots, pid, proven_over, stopped };
-        self.voters.say(&RunnerWord::Ask(request));
+        self.voters.broadcast(&RunnerWord::Ask(request));
     }
 
     /// Sends a beat for a late grant, or declines the grant if no answer has come for a whole lease. Returns whether it
@@ -97,24 +97,24 @@ impl<P: Processes> Runner<P> {
         }
         let Some(late) = &mut asking.late else { return false };
         let SentBeat { number, answered, answered_age } = late.lease.beat(now);
-        self.voters.say(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+        self.voters.broadcast(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
         true
     }
 
     /// Handles a message about a late grant, and returns any other message.
-    pub(super) fn hear_of_late_grant(&mut self, heard: Heard) -> Result<Option<Heard>, RunnerError> {
+    pub(super) fn handle_late_grant_event(&mut self, event: Heard) -> Result<Option<Heard>, RunnerError> {
         let now = self.processes.now();
-        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(heard)) };
-        let Some(late) = slot else { return Ok(Some(heard)) };
-        match heard {
+        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(event)) };
+        let Some(late) = slot else { return Ok(Some(event)) };
+        match event {
             Heard::Message(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
             Heard::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
-            Heard::Message(_, LeaderWord::Desired(_)) | Heard::Changed(..) => late.orders.push(heard),
+            Heard::Message(_, LeaderWord::Desired(_)) | Heard::Changed(..) => late.orders.push(event),
             Heard::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
                 let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
                 if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
                     self.begin(late.id, late.lease);
-                    late.orders.into_iter().try_for_each(|order| self.hear(order))?;
+                    late.orders.into_iter().try_for_each(|order| self.handle_voter_event(order))?;
                 }
             }
             other => return Ok(Some(other)),
@@ -134,7 +134,7 @@ impl<P: Processes> Runner<P> {
             asking.earlier.remove(position);
             // An answer renews a lease only if its beat was sent after the lease began. So the lease begins just before
             // the first beat.
-            let lease = Lease::granted(self.pace.lease, now.minus(Duration::from_millis(1)));
+            let lease = Lease::granted(self.times.lease, now.minus(Duration::from_millis(1)));
             asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
             self.beat_for_late_grant(now);
             return;
@@ -145,7 +145,7 @@ impl<P: Processes> Runner<P> {
             }
             SessionState::Held(_) => None,
         };
-        let lease = asked.map(|asked| Lease::granted(self.pace.lease, asked)).filter(|lease| !lease.is_over(now));
+        let lease = asked.map(|asked| Lease::granted(self.times.lease, asked)).filter(|lease| !lease.is_over(now));
         match lease {
             Some(lease) => self.begin(id, lease),
             None => self.decline(nonce, id),
@@ -164,16 +164,16 @@ impl<P: Processes> Runner<P> {
         self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
         tracing::info!(session = %id, "a session is granted");
         self.refusal = None;
-        let (runs, adoption) = std::mem::take(&mut self.kept).hand_over();
-        self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.pace, lease, runs, adoption)));
-        self.say_kept();
+        let (runs, adoption) = std::mem::take(&mut self.survivors).hand_over();
+        self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.times, lease, runs, adoption)));
+        self.report_adoption();
         self.beat();
     }
 
     /// Handles the completed write of the session record. Adoptions and starts may follow now.
     pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
         saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
-        self.say_kept();
+        self.report_adoption();
         Ok(())
     }
 
@@ -197,10 +197,10 @@ impl<P: Processes> Runner<P> {
             // The session must never begin, even if it is granted once more.
             asking.earlier.retain(|earlier| *earlier != nonce);
             if asking.nonce == nonce {
-                (asking.nonce, asking.first) = ((self.dice)(), None);
+                (asking.nonce, asking.first) = ((self.random)(), None);
             }
         }
         tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
-        self.voters.say(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });
+        self.voters.broadcast(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });
     }
 }

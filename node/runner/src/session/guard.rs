@@ -15,7 +15,7 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
 
 impl<P: Processes> Runner<P> {
     /// Handles the guard's messages about itself and about whole sessions.
-    pub(super) fn hear_guard(&mut self, event: &ChildEvent) {
+    pub(super) fn handle_guard_event(&mut self, event: &ChildEvent) {
         match event {
             ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
             ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
@@ -33,7 +33,7 @@ impl<P: Processes> Runner<P> {
                     self.session_over();
                 }
                 self.lingering.remove(session);
-                self.say_kept();
+                self.report_adoption();
                 tracing::info!(%session, "nothing that ran under this session is left");
             }
             _ => {}
@@ -46,7 +46,7 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         // A guard that continues after a pause sends several messages, and the overdue answer may be the last of them.
         if self.guard.is_silent(now) && !matches!(input, RunnerInput::Child(_)) {
-            return Some(Silence::Unanswered(self.guard.patience()));
+            return Some(Silence::Unanswered(self.guard.timeout()));
         }
         // The timer has the lowest priority. So if it has woken the runner, no unread event can contain the report of
         // the fence.

@@ -15,84 +15,84 @@ use std::time::Duration;
 use pando_node_guard::BootTime;
 use pando_protocol::ids::SessionId;
 
-use crate::lease::FENCE_PATIENCE;
+use crate::lease::FENCE_REPORT_TIMEOUT;
 
-/// The number of checks for the report of a fence, spread over [`FENCE_PATIENCE`]. The node counts checks instead of
-/// time, so that a further pause of the node costs the guard only one of them.
-const FENCE_LOOKS: u32 = 10;
+/// The number of checks for the report of a fence, spread over [`FENCE_REPORT_TIMEOUT`]. The node counts checks instead
+/// of time, so that a further pause of the node costs the guard only one of them.
+const FENCE_CHECKS: u32 = 10;
 
 /// The answers that the node expects from the guard, and since when it has been waiting for them.
 #[derive(Debug)]
 pub struct GuardWatch {
     /// The longest time that the guard may take for an answer.
-    patience: Duration,
+    timeout: Duration,
     /// A longer gap between two checks means that the node itself was paused.
     pause: Duration,
     /// The time since which the newest kill time has been unconfirmed.
     unconfirmed_since: Option<BootTime>,
     /// The number and send time of each unanswered ping, oldest first. The timeout bounds the length of this queue.
-    calls: VecDeque<(u64, BootTime)>,
-    called: u64,
+    pings: VecDeque<(u64, BootTime)>,
+    last_ping: u64,
     answered: u64,
     /// The time of the last check.
-    judged: BootTime,
-    fence: Option<OwedFence>,
+    checked_at: BootTime,
+    fence: Option<ExpectedFence>,
 }
 
 /// A session whose lease has run out, and whose fence the guard has not reported yet.
 #[derive(Debug)]
-struct OwedFence {
+struct ExpectedFence {
     session: SessionId,
-    looks: u32,
-    next_look: BootTime,
+    checks: u32,
+    next_check: BootTime,
 }
 
 impl GuardWatch {
     /// Watches a guard that has just started. It may take half a lease for each answer.
     pub fn new(lease: Duration, now: BootTime) -> Self {
-        let (patience, pause) = (lease / 2, lease / 3);
+        let (timeout, pause) = (lease / 2, lease / 3);
         Self {
-            patience,
+            timeout,
             pause,
             unconfirmed_since: None,
-            calls: VecDeque::new(),
-            called: 0,
+            pings: VecDeque::new(),
+            last_ping: 0,
             answered: 0,
-            judged: now,
+            checked_at: now,
             fence: None,
         }
     }
 
     /// Notes a new ping, and returns its number.
-    pub fn call(&mut self, now: BootTime) -> u64 {
-        self.called += 1;
-        self.calls.push_back((self.called, now));
-        self.called
+    pub fn ping(&mut self, now: BootTime) -> u64 {
+        self.last_ping += 1;
+        self.pings.push_back((self.last_ping, now));
+        self.last_ping
     }
 
     /// Notes the answer to a ping. It also answers all earlier pings, because the guard reads in order.
     pub fn answered(&mut self, number: u64) {
         self.answered = self.answered.max(number);
-        while self.calls.front().is_some_and(|(call, _)| *call <= number) {
-            self.calls.pop_front();
+        while self.pings.front().is_some_and(|(ping, _)| *ping <= number) {
+            self.pings.pop_front();
         }
     }
 
     /// Notes that the guard has started a run, and restarts its timeouts. On an overloaded machine, the guard may need
     /// a long time for a queue of starts. That is safe, because it checks the kill time before each start.
     pub fn started(&mut self, now: BootTime) {
-        self.owe_since(now);
+        self.restart_timeouts(now);
     }
 
     /// The number of the newest ping.
-    pub fn called(&self) -> u64 {
-        self.called
+    pub fn last_ping(&self) -> u64 {
+        self.last_ping
     }
 
     /// Whether the guard has answered a ping with a higher number than `ping`. If so, it has also handled all messages
     /// between the two pings.
-    pub fn has_answered_after(&self, call: u64) -> bool {
-        self.answered > call
+    pub fn has_answered_after(&self, ping: u64) -> bool {
+        self.answered > ping
     }
 
     /// Notes that the guard was sent a new kill time.
@@ -106,25 +106,26 @@ impl GuardWatch {
     }
 
     /// The longest time that the guard may take for an answer.
-    pub fn patience(&self) -> Duration {
-        self.patience
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Whether an answer is overdue. The node must then exit, because nothing may be left to fence its children. If the
     /// node itself was paused, the answer may just be unread, so the timeout starts again.
     pub fn is_silent(&mut self, now: BootTime) -> bool {
-        let paused = now.since(self.judged) > self.pause;
-        self.judged = now;
+        let paused = now.since(self.checked_at) > self.pause;
+        self.checked_at = now;
         if paused {
-            self.owe_since(now);
+            self.restart_timeouts(now);
         }
-        let oldest = self.calls.front().map(|(_, since)| *since);
-        self.unconfirmed_since.into_iter().chain(oldest).any(|since| now.since(since) >= self.patience)
+        let oldest = self.pings.front().map(|(_, since)| *since);
+        self.unconfirmed_since.into_iter().chain(oldest).any(|since| now.since(since) >= self.timeout)
     }
 
     /// Notes that the lease of a session has run out, and that the guard has not reported its fence yet.
     pub fn expect_fence(&mut self, session: SessionId, now: BootTime) {
-        self.fence = Some(OwedFence { session, looks: 0, next_look: now.plus(FENCE_PATIENCE / FENCE_LOOKS) });
+        self.fence =
+            Some(ExpectedFence { session, checks: 0, next_check: now.plus(FENCE_REPORT_TIMEOUT / FENCE_CHECKS) });
     }
 
     /// Notes that the guard has killed the runs of a session.
@@ -133,22 +134,22 @@ impl GuardWatch {
     }
 
     /// When the caller must next call [`Self::fence_is_overdue`].
-    pub fn next_look(&self) -> Option<BootTime> {
-        self.fence.as_ref().map(|fence| fence.next_look)
+    pub fn next_check(&self) -> Option<BootTime> {
+        self.fence.as_ref().map(|fence| fence.next_check)
     }
 
     /// Whether the time for the expected report of a fence is over. The caller must have read all events that were
     /// waiting.
     pub fn fence_is_overdue(&mut self, now: BootTime) -> bool {
-        let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_look) else { return false };
-        fence.looks += 1;
-        fence.next_look = now.plus(FENCE_PATIENCE / FENCE_LOOKS);
-        fence.looks >= FENCE_LOOKS
+        let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_check) else { return false };
+        fence.checks += 1;
+        fence.next_check = now.plus(FENCE_REPORT_TIMEOUT / FENCE_CHECKS);
+        fence.checks >= FENCE_CHECKS
     }
 
-    fn owe_since(&mut self, now: BootTime) {
+    fn restart_timeouts(&mut self, now: BootTime) {
         self.unconfirmed_since = self.unconfirmed_since.map(|_| now);
-        self.calls.iter_mut().for_each(|(_, since)| *since = now);
+        self.pings.iter_mut().for_each(|(_, since)| *since = now);
     }
 }
 
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_owes_the_word_on_a_kill_time_for_half_a_lease_is_silent() {
+    fn a_guard_that_confirms_no_kill_time_for_half_a_lease_is_silent() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(100));
         watch.sent_kill_time(at(900));
@@ -178,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_answers_no_call_for_half_a_lease_is_silent_whatever_it_answered_before() {
+    fn a_guard_that_answers_no_ping_for_half_a_lease_is_silent_whatever_it_answered_before() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         for ms in [0, 200, 400] {
-            watch.call(at(ms));
+            watch.ping(at(ms));
         }
         watch.answered(2);
         assert_eq!(silent(&mut watch, 500, 9_000), Some(1_400), "the third came at 400 ms");
@@ -190,22 +191,22 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_between_two_calls_is_heard_once_the_second_is_answered() {
+    fn messages_between_two_pings_count_as_handled_once_the_second_is_answered() {
         let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.call(at(0));
-        let told_after = watch.called();
-        watch.call(at(200));
+        watch.ping(at(0));
+        let last_ping = watch.last_ping();
+        watch.ping(at(200));
         watch.answered(1);
-        assert!(!watch.has_answered_after(told_after));
+        assert!(!watch.has_answered_after(last_ping));
         watch.answered(2);
-        assert!(watch.has_answered_after(told_after));
+        assert!(watch.has_answered_after(last_ping));
     }
 
     #[test]
     fn a_guard_that_is_at_work_on_many_starts_is_not_silent_and_one_that_stops_in_the_midst_of_them_is() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(0));
-        watch.call(at(0));
+        watch.ping(at(0));
         for ms in (0..=3_000).step_by(500) {
             assert_eq!(silent(&mut watch, ms, ms + 500), None);
             watch.started(at(ms + 500));
@@ -217,7 +218,7 @@ mod tests {
     fn a_node_that_did_not_run_does_not_blame_its_guard() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(100));
-        watch.call(at(100));
+        watch.ping(at(100));
         assert_eq!(silent(&mut watch, 100, 300), None);
         assert!(!watch.is_silent(at(60_000)), "the word may wait to be read");
         assert_eq!(silent(&mut watch, 60_100, 90_000), Some(61_000));
@@ -233,6 +234,6 @@ mod tests {
         watch.expect_fence(SessionId(3), at(7_000));
         assert_eq!(overdue(&mut watch, 60_000, 61_000), Some(60_090), "a pause counts as one look");
         watch.fenced(SessionId(3));
-        assert_eq!((overdue(&mut watch, 61_000, 62_000), watch.next_look()), (None, None));
+        assert_eq!((overdue(&mut watch, 61_000, 62_000), watch.next_check()), (None, None));
     }
 }

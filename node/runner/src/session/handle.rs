@@ -77,10 +77,10 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    pub(super) fn tell_presence(&self) {
+    pub(super) fn publish_presence(&self) {
         let (children, lease_age) = match &self.state {
-            SessionState::Held(session) => (session.runs.count(), Some(session.lease.oldest_of_late())),
-            SessionState::Asking(_) => (self.kept.runs.count(), None),
+            SessionState::Held(session) => (session.runs.count(), Some(session.lease.recent_peak_age())),
+            SessionState::Asking(_) => (self.survivors.runs.count(), None),
         };
         self.presence.send_replace(Presence {
             session: self.session(),
@@ -90,7 +90,7 @@ impl<P: Processes> Runner<P> {
         });
     }
 
-    pub(super) fn request(&mut self, request: SignalRequest) {
+    pub(super) fn handle_signal_request(&mut self, request: SignalRequest) {
         let SignalRequest { path, signal, reply } = request;
         match self.runs().running(&path) {
             Some(incarnation) => self.processes.order(ChildOrder::Signal(incarnation, signal, reply)),

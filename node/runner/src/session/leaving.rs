@@ -29,14 +29,14 @@ pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(2);
 pub(super) struct ShutdownProgress {
     since: BootTime,
     /// The observation number of `Leaving`.
-    said: u64,
+    leaving_number: u64,
     /// Whether the runner has stopped all children by itself, because no leader answered or time ran out.
     stops_alone: bool,
     /// When the runner first found that all children had stopped.
     at_rest: Option<BootTime>,
-    said_left: bool,
+    has_reported_left: bool,
     /// Whether the runner has killed the children that did not stop in time.
-    lost_patience: bool,
+    has_killed_all: bool,
 }
 
 impl<P: Processes> Runner<P> {
@@ -46,14 +46,14 @@ impl<P: Processes> Runner<P> {
         self.leaves_since = Some(now);
         let SessionState::Held(session) = &mut self.state else { return };
         self.left_under = Some(session.id);
-        let said = session.observe(&self.voters, now, Observation::Leaving);
+        let leaving_number = session.observe(&self.voters, now, Observation::Leaving);
         session.leaving = Some(ShutdownProgress {
             since: now,
-            said,
+            leaving_number,
             stops_alone: false,
             at_rest: None,
-            said_left: false,
-            lost_patience: false,
+            has_reported_left: false,
+            has_killed_all: false,
         });
     }
 
@@ -72,18 +72,18 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else { return };
         let Some(leaving) = &mut session.leaving else { return };
         let took = now.since(leaving.since);
-        let patience = self.pace.lease / 2;
-        let is_unheard = took >= patience && session.outbox.holds(leaving.said);
+        let timeout = self.times.lease / 2;
+        let is_unconfirmed = took >= timeout && session.outbox.holds(leaving.leaving_number);
         // The newest answered beat was sent one lease length before the end of the lease, so this is the age of that
         // beat.
-        let is_unanswered = now.plus(self.pace.lease).since(session.lease.end()) >= patience;
-        if leaving.stops_alone || !(is_unheard || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
+        let is_unanswered = now.plus(self.times.lease).since(session.lease.end()) >= timeout;
+        if leaving.stops_alone || !(is_unconfirmed || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
             return;
         }
         leaving.stops_alone = true;
         self.processes.hurry();
         tracing::warn!(
-            is_unheard,
+            is_unheard = is_unconfirmed,
             is_unanswered,
             "stopping all children at once: no leader coordinates the shutdown, or it took too long"
         );
@@ -101,7 +101,7 @@ impl<P: Processes> Runner<P> {
     /// the time is up. Without a session, the runner waits for no confirmation.
     pub(super) fn has_left(&mut self) -> bool {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return self.has_left_unheard(now) };
+        let SessionState::Held(session) = &mut self.state else { return self.has_left_without_session(now) };
         let Some(leaving) = &mut session.leaving else { return false };
         let mut alive = session.runs.alive();
         // Without a leader, no order will withdraw the runs that have not started, so they do not count.
@@ -110,8 +110,8 @@ impl<P: Processes> Runner<P> {
         }
         if !alive.is_empty() {
             let took = now.since(leaving.since);
-            if took >= LEAVE_LIMIT && !leaving.lost_patience {
-                leaving.lost_patience = true;
+            if took >= LEAVE_LIMIT && !leaving.has_killed_all {
+                leaving.has_killed_all = true;
                 alive.iter().for_each(|(_, incarnation, _)| self.processes.order(ChildOrder::Kill(*incarnation)));
             }
             return took >= LEAVE_LIMIT + CONFIRMATION_LIMIT;
@@ -125,24 +125,24 @@ impl<P: Processes> Runner<P> {
         if !session.outbox.is_empty() || session.adoption.is_some() || !session.runs.alive().is_empty() {
             return false;
         }
-        if leaving.said_left {
+        if leaving.has_reported_left {
             return true;
         }
-        leaving.said_left = true;
+        leaving.has_reported_left = true;
         session.observe(&self.voters, now, Observation::Left);
         false
     }
 
     /// Stops the surviving runs of a node that has no session, each with its grace period. Returns whether they are
     /// gone or the time is up. The next process of this node proves to the cluster that they are gone.
-    fn has_left_unheard(&mut self, now: BootTime) -> bool {
+    fn has_left_without_session(&mut self, now: BootTime) -> bool {
         let Some(since) = self.leaves_since else { return false };
         self.processes.hurry();
-        let mut alive = self.kept.runs.alive();
+        let mut alive = self.survivors.runs.alive();
         alive.retain(|(_, _, state)| *state != Local::Waiting);
         for (_, incarnation, state) in &alive {
             if *state == Local::Running {
-                self.kept.runs.stopping(*incarnation);
+                self.survivors.runs.stopping(*incarnation);
                 self.processes.order(ChildOrder::Stop(*incarnation));
             }
         }

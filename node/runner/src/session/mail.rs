@@ -38,11 +38,11 @@ pub(super) struct SessionMail {
     /// The size of `gathered` in bytes.
     bytes: usize,
     /// The observation number of the newest batch.
-    said: u64,
+    last_batch: u64,
     /// The number and size of each unconfirmed batch, in order.
-    on_the_way: VecDeque<(u64, usize)>,
+    unconfirmed_batches: VecDeque<(u64, usize)>,
     /// The total size of the unconfirmed batches.
-    bytes_on_the_way: usize,
+    unconfirmed_bytes: usize,
     /// Whether reading from the workers is paused.
     holds_workers: bool,
     /// The version of the rules that the cluster uses. It is 0 until a leader has named it, which old leaders never do.
@@ -73,16 +73,19 @@ impl SessionMail {
 
     /// Notes that the cluster has applied the observations up to `through`.
     pub(super) fn applied(&mut self, through: u64) {
-        while let Some((_, bytes)) = self.on_the_way.pop_front_if(|(number, _)| *number <= through) {
-            self.bytes_on_the_way -= bytes;
+        while let Some((_, bytes)) = self.unconfirmed_batches.pop_front_if(|(number, _)| *number <= through) {
+            self.unconfirmed_bytes -= bytes;
         }
-        debug_assert!(!self.on_the_way.is_empty() || self.bytes_on_the_way == 0, "workers could stay paused for ever");
+        debug_assert!(
+            !self.unconfirmed_batches.is_empty() || self.unconfirmed_bytes == 0,
+            "workers could stay paused for ever"
+        );
     }
 
     /// Decides whether reading from the workers must pause. Returns the decision only if it has changed.
     pub(super) fn holds_workers(&mut self) -> Option<bool> {
         let most = if self.holds_workers { MOST_UNCONFIRMED / 2 } else { MOST_UNCONFIRMED };
-        let holds = self.bytes + self.bytes_on_the_way > most;
+        let holds = self.bytes + self.unconfirmed_bytes > most;
         (std::mem::replace(&mut self.holds_workers, holds) != holds).then_some(holds)
     }
 
@@ -119,8 +122,8 @@ impl SessionMail {
 }
 
 /// Replaces a result that older voters could not read with a plain failure.
-fn fit_to_old_rules(word: &mut Word) {
-    let error = match word {
+fn fit_to_old_rules(result: &mut Word) {
+    let error = match result {
         Word::DoneWith(_) => {
             format!("state and follow-ups need the rules of version {}: upgrade all nodes", KEYS.since)
         }
@@ -129,7 +132,7 @@ fn fit_to_old_rules(word: &mut Word) {
         }
         Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => return,
     };
-    *word = Word::Failed { error: shortened(error) };
+    *result = Word::Failed { error: shortened(error) };
 }
 
 impl<P: Processes> Runner<P> {
@@ -139,7 +142,7 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else { return };
         if session.runs.is_alive(incarnation) {
             session.mail.gather(settlements);
-            session.say_settled(&self.voters, now);
+            session.send_settlements(&self.voters, now);
             if let Some(holds) = session.mail.holds_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(holds));
             }
@@ -147,28 +150,28 @@ impl<P: Processes> Runner<P> {
     }
 
     /// Sends all settlements, even if earlier batches are unconfirmed.
-    pub(super) fn say_all_settled(&mut self) {
+    pub(super) fn flush_settlements(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
         while !session.mail.gathered.is_empty() {
-            session.say_batch(&self.voters, now);
+            session.send_batch(&self.voters, now);
         }
     }
 }
 
 impl HeldSession {
     /// Sends a batch if it is full, or if all earlier batches are confirmed.
-    pub(super) fn say_settled(&mut self, voters: &Voters, now: BootTime) {
-        while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.said)) {
-            self.say_batch(voters, now);
+    pub(super) fn send_settlements(&mut self, voters: &Voters, now: BootTime) {
+        while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.last_batch)) {
+            self.send_batch(voters, now);
         }
     }
 
-    fn say_batch(&mut self, voters: &Voters, now: BootTime) {
+    fn send_batch(&mut self, voters: &Voters, now: BootTime) {
         let batch = self.mail.take();
         let bytes = batch.iter().map(Settlement::weight).sum();
-        self.mail.said = self.observe(voters, now, Observation::Settled(batch));
-        self.mail.on_the_way.push_back((self.mail.said, bytes));
-        self.mail.bytes_on_the_way += bytes;
+        self.mail.last_batch = self.observe(voters, now, Observation::Settled(batch));
+        self.mail.unconfirmed_batches.push_back((self.mail.last_batch, bytes));
+        self.mail.unconfirmed_bytes += bytes;
     }
 }

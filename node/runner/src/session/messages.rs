@@ -19,9 +19,9 @@ impl<P: Processes> Runner<P> {
         // Each renewal is sent together with a ping, so that the guard wakes up only once. Without a renewal, this beat
         // must send the ping. If beats are rare, it always sends one, because a later ping would detect a hung guard
         // only after the end of the lease.
-        let may_skip_call = self.pace.beat <= self.pace.lease / 8;
-        if !(std::mem::take(&mut self.was_renewed) && may_skip_call) {
-            self.processes.order(ChildOrder::CallGuard(self.guard.call(now)));
+        let may_skip_ping = self.times.beat <= self.times.lease / 8;
+        if !(std::mem::take(&mut self.was_renewed) && may_skip_ping) {
+            self.processes.order(ChildOrder::CallGuard(self.guard.ping(now)));
         }
         match &mut self.state {
             SessionState::Asking(_) => self.ask(now),
@@ -29,31 +29,31 @@ impl<P: Processes> Runner<P> {
                 // A voter that still has queued messages gets no repeats. Those messages are not lost, and copies would
                 // only queue behind them.
                 let idle = self.voters.idle();
-                session.say_beat(&self.voters, now);
-                for (number, observation) in session.outbox.overdue(now, self.pace.beat) {
+                session.send_beat(&self.voters, now);
+                for (number, observation) in session.outbox.overdue(now, self.times.beat) {
                     let to = idle
                         .iter()
                         .filter(|voter| session.is_for(&observation, voter, now))
                         .cloned()
                         .collect::<Vec<_>>();
                     let message = RunnerWord::Observe { session: session.id, number, observation };
-                    to.iter().for_each(|voter| self.voters.say_to(voter, &message));
+                    to.iter().for_each(|voter| self.voters.send_to(voter, &message));
                 }
             }
         }
     }
 
-    pub(super) fn hear(&mut self, heard: Heard) -> Result<(), RunnerError> {
-        let Some(heard) = self.hear_of_late_grant(heard)? else { return Ok(()) };
-        match heard {
+    pub(super) fn handle_voter_event(&mut self, event: Heard) -> Result<(), RunnerError> {
+        let Some(event) = self.handle_late_grant_event(event)? else { return Ok(()) };
+        match event {
             Heard::Connected(voter) => {
                 match &mut self.state {
                     SessionState::Asking(_) => self.beat(),
-                    SessionState::Held(session) => session.say_again(&self.voters, &voter),
+                    SessionState::Held(session) => session.resend_unconfirmed(&self.voters, &voter),
                 }
                 Ok(())
             }
-            Heard::Message(voter, message) => self.message(voter, message),
+            Heard::Message(voter, message) => self.handle_leader_message(voter, message),
             Heard::Changed(voter, changes, all) => {
                 if let SessionState::Held(session) = &mut self.state {
                     session.follow(&self.voters, &voter);
@@ -66,7 +66,7 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    fn message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
+    fn handle_leader_message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
         if let LeaderWord::Granted { nonce, session } = message {
             self.granted(nonce, session);
             return Ok(());
@@ -103,8 +103,8 @@ impl<P: Processes> Runner<P> {
                     session.renewed_at = Some(self.processes.now());
                     self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
-                    let call = self.guard.call(self.processes.now());
-                    self.processes.order(ChildOrder::CallGuard(call));
+                    let ping = self.guard.ping(self.processes.now());
+                    self.processes.order(ChildOrder::CallGuard(ping));
                     self.was_renewed = true;
                 }
             }
@@ -113,7 +113,7 @@ impl<P: Processes> Runner<P> {
                 session.mail.applied(through);
                 session.is_known |= through > 0;
                 let now = self.processes.now();
-                session.say_settled(&self.voters, now);
+                session.send_settlements(&self.voters, now);
                 if let Some(holds) = session.mail.holds_workers() {
                     self.processes.order(ChildOrder::HoldWorkers(holds));
                 }
@@ -153,7 +153,7 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         match &mut self.state {
             SessionState::Held(session) => _ = session.observe(&self.voters, now, observation),
-            SessionState::Asking(_) => self.kept.note(observation),
+            SessionState::Asking(_) => self.survivors.note(observation),
         }
     }
 }
@@ -163,25 +163,25 @@ impl HeldSession {
     fn follow(&mut self, voters: &Voters, leader: &NodeName) {
         if self.leader.as_ref() != Some(leader) {
             self.leader = Some(leader.clone());
-            self.say_again(voters, leader);
+            self.resend_unconfirmed(voters, leader);
         }
     }
 
     /// Sends a beat. While the leader answers, only it gets the beats, so that a thousand runners cost the other voters
     /// little. All voters get [`RunnerWord::Holds`] whenever it changes.
-    fn say_beat(&mut self, voters: &Voters, now: BootTime) {
+    fn send_beat(&mut self, voters: &Voters, now: BootTime) {
         let leader = self.leads(now).cloned();
         let SentBeat { number, answered, answered_age } = self.lease.beat(now);
         let message = RunnerWord::Beat { session: self.id, number, answered, answered_age };
-        let is_for_all = number % ALL_HEAR_EVERY == 0;
+        let is_for_all = number % BROADCAST_EVERY == 0;
         match leader {
-            Some(leader) if !is_for_all => voters.say_to(&leader, &message),
-            _ => voters.say(&message),
+            Some(leader) if !is_for_all => voters.send_to(&leader, &message),
+            _ => voters.broadcast(&message),
         }
         let holds = self.holds();
-        if is_for_all || self.said.as_ref() != Some(&holds) {
-            voters.say(&holds);
-            self.said = Some(holds);
+        if is_for_all || self.last_holds.as_ref() != Some(&holds) {
+            voters.broadcast(&holds);
+            self.last_holds = Some(holds);
         }
     }
 
@@ -194,40 +194,34 @@ impl HeldSession {
         if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
             return 0;
         }
-        self.say_held(voters, now);
+        self.send_delayed(voters, now);
         let (number, observation) = self.outbox.push(observation, now);
-        self.say_observation(voters, now, number, observation);
+        self.send_observation(voters, now, number, observation);
         number
     }
 
-    /// Sends an observation together with the next one, but no later than after `patience`.
-    pub(super) fn observe_within(
-        &mut self,
-        patience: Duration,
-        voters: &Voters,
-        now: BootTime,
-        observation: Observation,
-    ) {
-        if patience.is_zero() || self.adoption.is_some() {
+    /// Sends an observation together with the next one, but no later than after `delay`.
+    pub(super) fn observe_within(&mut self, delay: Duration, voters: &Voters, now: BootTime, observation: Observation) {
+        if delay.is_zero() || self.adoption.is_some() {
             self.observe(voters, now, observation);
         } else {
-            self.outbox.hold(observation, now, now.plus(patience));
+            self.outbox.hold(observation, now, now.plus(delay));
         }
     }
 
     /// Sends the delayed observations.
-    pub(super) fn say_held(&mut self, voters: &Voters, now: BootTime) {
+    pub(super) fn send_delayed(&mut self, voters: &Voters, now: BootTime) {
         for (number, observation) in self.outbox.release() {
-            self.say_observation(voters, now, number, observation);
+            self.send_observation(voters, now, number, observation);
         }
     }
 
-    fn say_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
+    fn send_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
         let leader = self.receiver(&observation, now);
         let message = RunnerWord::Observe { session: self.id, number, observation };
         match leader {
-            Some(leader) => voters.say_to(leader, &message),
-            None => voters.say(&message),
+            Some(leader) => voters.send_to(leader, &message),
+            None => voters.broadcast(&message),
         }
     }
 
@@ -237,7 +231,7 @@ impl HeldSession {
         // beats to all voters because the leader is slow, that would make an overload worse.
         let age = self.lease.age(now);
         let silence = self.renewed_at.map_or(age, |at| now.since(at));
-        self.leader.as_ref().filter(|_| silence < self.patience && age < self.patience * 3)
+        self.leader.as_ref().filter(|_| silence < self.leader_timeout && age < self.leader_timeout * 3)
     }
 
     /// The only voter that should get an observation. Large ones go to the last known leader even if it is silent.
@@ -256,17 +250,17 @@ impl HeldSession {
     }
 
     /// Sends the session and all unconfirmed observations to a voter that may have missed them.
-    fn say_again(&self, voters: &Voters, to: &NodeName) {
-        voters.say_to(to, &self.holds());
+    fn resend_unconfirmed(&self, voters: &Voters, to: &NodeName) {
+        voters.send_to(to, &self.holds());
         for (number, observation) in self.outbox.unconfirmed() {
-            voters.say_to(to, &RunnerWord::Observe { session: self.id, number, observation: observation.clone() });
+            voters.send_to(to, &RunnerWord::Observe { session: self.id, number, observation: observation.clone() });
         }
     }
 }
 
 /// Once in this many beats, all voters get the beat and [`RunnerWord::Holds`]. An earlier message may have been lost,
 /// and the next leader should already know the session.
-const ALL_HEAR_EVERY: u64 = 25;
+const BROADCAST_EVERY: u64 = 25;
 
 fn is_large(observation: &Observation) -> bool {
     matches!(observation, Observation::Settled(_))

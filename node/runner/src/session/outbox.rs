@@ -8,15 +8,15 @@ use pando_protocol::mail::Settlement;
 use pando_protocol::session::Observation;
 
 /// The most observations that one beat sends again, so that they do not crowd out the beats.
-const SAID_AT_ONCE: usize = 256;
-/// The timeout for sending settlements again grows by [`TRAVEL`] for each block of this many unconfirmed bytes. Early
-/// copies would only fill a slow link.
-const TRAVEL_BYTES: usize = 64 << 10;
-/// The time in which [`TRAVEL_BYTES`] reach the leader and the other voters over links of 10 Mbit/s.
-const TRAVEL: Duration = Duration::from_millis(250);
+const MAX_RESENDS_AT_ONCE: usize = 256;
+/// The timeout for sending settlements again grows by [`TRANSFER_TIME`] for each block of this many unconfirmed bytes.
+/// Early copies would only fill a slow link.
+const TRANSFER_BYTES: usize = 64 << 10;
+/// The time in which [`TRANSFER_BYTES`] reach the leader and the other voters over links of 10 Mbit/s.
+const TRANSFER_TIME: Duration = Duration::from_millis(250);
 /// The upper limit for the extra timeout of settlements, which doubles with each repetition. A new stream or a new
 /// leader gets the settlements at once.
-const LONGEST_TRAVEL: Duration = Duration::from_secs(20);
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(20);
 
 /// The numbered observations that the cluster has not confirmed.
 #[derive(Debug, Default)]
@@ -71,41 +71,41 @@ impl Outbox {
 
     /// Drops the observations up to `through`, which the cluster has applied.
     pub fn applied(&mut self, through: u64) {
-        while self.waiting.front().is_some_and(|said| said.number <= through) {
+        while self.waiting.front().is_some_and(|sent| sent.number <= through) {
             self.waiting.pop_front();
         }
     }
 
     /// The unconfirmed observations, in order.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (u64, &Observation)> {
-        self.waiting.iter().map(|said| (said.number, &said.observation))
+        self.waiting.iter().map(|sent| (sent.number, &sent.observation))
     }
 
     /// Returns the oldest observations that are still unconfirmed `after` they were sent. The caller must send them
     /// again.
     pub fn overdue(&mut self, now: BootTime, after: Duration) -> Vec<(u64, Observation)> {
         let mut bytes = 0;
-        let overdue = self.waiting.iter_mut().take(SAID_AT_ONCE).filter(|said| {
-            let Observation::Settled(results) = &said.observation else { return now.since(said.at) >= after };
+        let overdue = self.waiting.iter_mut().take(MAX_RESENDS_AT_ONCE).filter(|sent| {
+            let Observation::Settled(results) = &sent.observation else { return now.since(sent.at) >= after };
             bytes += results.iter().map(Settlement::weight).sum::<usize>();
-            let travel = TRAVEL * (bytes / TRAVEL_BYTES) as u32 * (1 << said.repeats.min(8));
-            now.since(said.at) >= after + travel.min(LONGEST_TRAVEL)
+            let transfer_time = TRANSFER_TIME * (bytes / TRANSFER_BYTES) as u32 * (1 << sent.repeats.min(8));
+            now.since(sent.at) >= after + transfer_time.min(MAX_TRANSFER_TIME)
         });
         overdue
-            .map(|said| {
-                (said.at, said.repeats) = (now, said.repeats + 1);
-                (said.number, said.observation.clone())
+            .map(|sent| {
+                (sent.at, sent.repeats) = (now, sent.repeats + 1);
+                (sent.number, sent.observation.clone())
             })
             .collect()
     }
 
     /// Whether the observation with this number is unconfirmed.
     pub fn holds(&self, number: u64) -> bool {
-        self.waiting.front().is_some_and(|said| said.number <= number) && number <= self.last
+        self.waiting.front().is_some_and(|sent| sent.number <= number) && number <= self.last
     }
 
     /// Whether this session has made any observation.
-    pub fn has_spoken(&self) -> bool {
+    pub fn has_observed(&self) -> bool {
         self.last > 0
     }
 
@@ -143,12 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn an_outbox_says_again_what_had_its_time_and_only_so_much_at_once() {
+    fn an_outbox_resends_overdue_observations_in_limited_numbers() {
         let mut outbox = Outbox::default();
         for number in 0..300 {
             outbox.push(Observation::Leaving, at(number));
         }
-        let numbers = |said: Vec<(u64, Observation)>| said.iter().map(|(number, _)| *number).collect::<Vec<_>>();
+        let numbers = |sent: Vec<(u64, Observation)>| sent.iter().map(|(number, _)| *number).collect::<Vec<_>>();
         assert_eq!(numbers(outbox.overdue(at(202), Duration::from_millis(200))), [1, 2, 3]);
         assert_eq!(numbers(outbox.overdue(at(203), Duration::from_millis(200))), [4]);
         let all: Vec<u64> = (1..=256).collect();

@@ -33,8 +33,8 @@ impl<P: Processes> Runner<P> {
     /// Ends the session for good. The runner starts nothing and sends nothing under it afterwards.
     pub(super) fn session_over(&mut self) {
         let now = self.processes.now();
-        let (not_before, after_call) = (now.plus(LINGER_LIMIT), self.guard.called());
-        let asking = PendingSession::after_session((self.dice)(), not_before, after_call);
+        let (not_before, after_ping) = (now.plus(LINGER_LIMIT), self.guard.last_ping());
+        let asking = PendingSession::after_session((self.random)(), not_before, after_ping);
         // The session needs no kill time any more. The answer to the next ping proves that the guard has ended the
         // session.
         self.guard.settled_kill_time();
@@ -49,8 +49,9 @@ impl<P: Processes> Runner<P> {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
             let HeldSession { id, runs, outbox, adoption, .. } = *session;
-            let unconfirmed: Vec<Observation> = outbox.unconfirmed().map(|(_, said)| said.clone()).collect();
-            self.kept = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
+            let unconfirmed: Vec<Observation> =
+                outbox.unconfirmed().map(|(_, observation)| observation.clone()).collect();
+            self.survivors = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
         }
     }
 
@@ -60,22 +61,23 @@ impl<P: Processes> Runner<P> {
         let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
         let disk = self.record.disk();
         let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
-        let (reason, why) = Circumstances { lease: self.pace.lease, pause, ran_out, unreachable, voters, disk }.judge();
+        let (reason, why) =
+            Circumstances { lease: self.times.lease, pause, ran_out, unreachable, voters, disk }.diagnose();
         tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
         *self.losses.entry(reason).or_default() += 1;
     }
 
     /// Reports which surviving runs this session adopts, as soon as all other processes of the older sessions are gone.
-    pub(super) fn say_kept(&mut self) {
+    pub(super) fn report_adoption(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
         let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else { return };
         for (at, observation) in adoption.take_reports(&self.lingering).into_iter().enumerate() {
             let (number, observation) = session.outbox.push(observation, now);
             if at == 0 {
-                adoption.said(number);
+                adoption.set_report_number(number);
             }
-            self.voters.say(&RunnerWord::Observe { session: session.id, number, observation });
+            self.voters.broadcast(&RunnerWord::Observe { session: session.id, number, observation });
         }
     }
 
@@ -91,6 +93,6 @@ impl<P: Processes> Runner<P> {
 
     /// The sessions that are over, but may still have processes.
     pub(super) fn left(&self) -> BTreeSet<SessionId> {
-        self.lingering.union(self.kept.sessions()).copied().collect()
+        self.lingering.union(self.survivors.sessions()).copied().collect()
     }
 }

@@ -28,7 +28,7 @@ pub struct SessionRuns {
     acted_on: u64,
     /// The orphaned runs, which still exist here although the cluster may have given them up. Their paths, ports and
     /// slots are taken until they have ended.
-    strays: BTreeSet<Incarnation>,
+    orphaned: BTreeSet<Incarnation>,
     health: LocalHealth,
     /// The capacity of the node.
     slots: u32,
@@ -130,7 +130,7 @@ impl SessionRuns {
 
     /// Schedules the start of a run. Its delay counts from the exit of the previous run if that ran on this node, and
     /// otherwise from `now`.
-    pub fn take_up(&mut self, wanted: Wanted, now: Instant) {
+    pub fn schedule_start(&mut self, wanted: Wanted, now: Instant) {
         let due = match (&wanted.after, self.exits.get(&wanted.path)) {
             (Some(after), Some(last)) if last.incarnation == *after => {
                 last.at + wanted.delay.saturating_sub(STARTS_TAKE)
@@ -173,22 +173,23 @@ impl SessionRuns {
         changed
     }
 
-    /// When the next start is due. Runs that need the log to show that the session was begun count only if `with_kept`
-    /// is true.
-    pub fn next_start(&self, with_kept: bool) -> Option<Instant> {
-        let taken = self.taken_by_strays();
+    /// When the next start is due. Runs that need the log to show that the session was begun count only if
+    /// `is_session_known` is true.
+    pub fn next_start(&self, is_session_known: bool) -> Option<Instant> {
+        let taken = self.taken_by_orphans();
         let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
-        let starts =
-            waiting.filter(|held| with_kept || !held.needs_known_session()).filter_map(|held| held.start.as_ref());
+        let starts = waiting
+            .filter(|held| is_session_known || !held.needs_known_session())
+            .filter_map(|held| held.start.as_ref());
         starts.filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted))).map(|(at, _)| *at).min()
     }
 
-    /// Takes the runs whose start is due, and marks them as running. `with_kept` is as for [`Self::next_start`].
-    pub fn take_due(&mut self, now: Instant, with_kept: bool) -> Vec<Wanted> {
-        let (mut due, mut taken) = (Vec::new(), self.taken_by_strays());
+    /// Takes the runs whose start is due, and marks them as running. `is_session_known` is as for [`Self::next_start`].
+    pub fn take_due(&mut self, now: Instant, is_session_known: bool) -> Vec<Wanted> {
+        let (mut due, mut taken) = (Vec::new(), self.taken_by_orphans());
         self.delayed.retain(|number| {
             let Some(held) = self.runs.get_mut(number) else { return false };
-            if (with_kept || !held.needs_known_session())
+            if (is_session_known || !held.needs_known_session())
                 && let Some((_, wanted)) = held
                     .start
                     .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
@@ -203,7 +204,7 @@ impl SessionRuns {
 
     /// Notes that a run will never start.
     pub fn promise(&mut self, path: &Path, number: Incarnation) {
-        self.strays.remove(&number);
+        self.orphaned.remove(&number);
         self.health.forget(number);
         self.runs.insert(number, SessionRun::new(path.clone(), Local::Over));
     }
@@ -223,7 +224,7 @@ impl SessionRuns {
         held.state = Local::Over;
         held.start = None;
         held.restarts.failure = self.health.ended(number);
-        self.strays.remove(&number);
+        self.orphaned.remove(&number);
         let stderr = exit.as_ref().and_then(|exit| exit.stderr.clone());
         let before = self.exits.insert(path.clone(), LastExit { incarnation: number, at, stderr: stderr.clone() });
         let is_same = before.is_some_and(|before| Some(before.incarnation) == held.after && before.stderr == stderr);
@@ -236,9 +237,9 @@ impl SessionRuns {
     /// Forgets all runs that do not survive the session. A surviving run stays if it is alive, if it may restart
     /// without a session, or if it has ended and is in `unreported`. Any desired state of the next session counts as
     /// new.
-    pub fn retain_kept(&mut self, unreported: &BTreeSet<Incarnation>) {
+    pub fn retain_survivors(&mut self, unreported: &BTreeSet<Incarnation>) {
         self.acted_on = 0;
-        let taken = self.taken_by_strays();
+        let taken = self.taken_by_orphans();
         let is_free = |(_, wanted): &(Instant, Wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted));
         self.runs.retain(|number, held| {
             held.outlives != Outlives::Never
@@ -250,7 +251,7 @@ impl SessionRuns {
                     }
                 }
         });
-        self.strays = self.alive().into_iter().map(|(_, number, _)| number).collect();
+        self.orphaned = self.alive().into_iter().map(|(_, number, _)| number).collect();
         let paths: BTreeSet<&Path> = self.runs.values().map(|held| &held.path).collect();
         self.exits.retain(|path, _| paths.contains(path));
     }
@@ -333,17 +334,17 @@ mod tests {
     fn a_delay_counts_from_the_exit_that_was_read_here() {
         let mut runs = SessionRuns::default();
         let start = Instant::now();
-        runs.take_up(wanted(1, None, 0), start);
+        runs.schedule_start(wanted(1, None, 0), start);
         assert_eq!(runs.take_due(start, false).len(), 1);
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), start + Duration::from_millis(40), None);
-        runs.take_up(wanted(2, Some(1), 100), start + Duration::from_millis(60));
+        runs.schedule_start(wanted(2, Some(1), 100), start + Duration::from_millis(60));
         assert_eq!(runs.next_start(false), Some(start + Duration::from_millis(140) - STARTS_TAKE));
     }
 
     #[test]
     fn a_run_that_is_over_stays_known_until_no_state_names_it() {
         let mut runs = SessionRuns::default();
-        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(1, None, 0)], end: vec![] };
         runs.forget(&desired);
@@ -354,20 +355,20 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_waits_starts_by_the_newest_mailbox_and_one_that_runs_is_told_of_it_once() {
+    fn a_waiting_run_starts_with_the_newest_spec_and_a_running_one_gets_it_once() {
         let mut runs = SessionRuns::default();
-        let told = |prefetch| {
+        let desired = |prefetch| {
             let mut one = wanted(1, None, 0);
             let mailbox = MailboxSpec { prefetch, ..MailboxSpec::default() };
             one.spec = Arc::new(ProcessSpec { mailbox: Some(mailbox), ..one.spec.as_ref().clone() });
             Desired { session: SessionId(1), index: 5, run: vec![one], end: vec![] }
         };
-        runs.take_up(told(1).run.remove(0), Instant::now());
-        assert!(runs.adapt(&told(2)).is_empty());
-        assert_eq!(runs.take_due(Instant::now(), false), told(2).run);
-        assert!(runs.adapt(&told(2)).is_empty());
-        assert_eq!(runs.adapt(&told(3)), told(3).run.iter().collect::<Vec<_>>());
-        assert!(runs.adapt(&told(3)).is_empty());
+        runs.schedule_start(desired(1).run.remove(0), Instant::now());
+        assert!(runs.adapt(&desired(2)).is_empty());
+        assert_eq!(runs.take_due(Instant::now(), false), desired(2).run);
+        assert!(runs.adapt(&desired(2)).is_empty());
+        assert_eq!(runs.adapt(&desired(3)), desired(3).run.iter().collect::<Vec<_>>());
+        assert!(runs.adapt(&desired(3)).is_empty());
     }
 
     #[test]
@@ -380,7 +381,7 @@ mod tests {
     #[test]
     fn how_a_path_ended_is_forgotten_once_no_run_follows_here() {
         let mut runs = SessionRuns::default();
-        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(2, Some(1), 0)], end: vec![] };
         runs.forget(&desired);

@@ -21,7 +21,7 @@ use super::runs::SessionRuns;
 
 /// The restarts of one run that are reported one by one. Further ones only raise the count of the newest report, so a
 /// crash loop needs no more memory in a longer outage.
-const RESTARTS_KEPT: usize = 16;
+const MAX_RESTART_REPORTS: usize = 16;
 
 /// The runs that have survived a session, while the runner has no new one.
 #[derive(Debug, Default)]
@@ -46,8 +46,8 @@ impl SurvivingRuns {
         let (former, waiting) = adoption.map(|adoption| (adoption.sessions, adoption.unreported)).unwrap_or_default();
         let about = |observation: &Observation| run_of(observation).map(|(_, incarnation)| incarnation);
         let mut unreported: Vec<Observation> = unconfirmed.chain(waiting).collect();
-        let told_of: BTreeSet<Incarnation> = unreported.iter().filter_map(about).collect();
-        runs.retain_kept(&told_of);
+        let observed: BTreeSet<Incarnation> = unreported.iter().filter_map(about).collect();
+        runs.retain_survivors(&observed);
         if runs.is_empty() {
             return Self::default();
         }
@@ -79,7 +79,7 @@ impl SurvivingRuns {
             Observation::Restarted(restart) => {
                 // The other observations were about the process that has ended, so only the restarts stay.
                 self.unreported.retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
-                if self.unreported.iter().filter(|earlier| is_about_it(earlier)).count() >= RESTARTS_KEPT
+                if self.unreported.iter().filter(|earlier| is_about_it(earlier)).count() >= MAX_RESTART_REPORTS
                     && let Some(newest) = self.unreported.iter().rposition(is_about_it)
                     && let Observation::Restarted(former) = self.unreported.remove(newest)
                 {
@@ -97,7 +97,7 @@ impl SurvivingRuns {
             return (self.runs, None);
         }
         let runs = self.runs.listed();
-        (self.runs, Some(Adoption { sessions: self.sessions, runs, unreported: self.unreported, said: None }))
+        (self.runs, Some(Adoption { sessions: self.sessions, runs, unreported: self.unreported, report_number: None }))
     }
 }
 
@@ -110,7 +110,7 @@ pub struct Adoption {
     /// The observations about these runs that must wait until the adoption is reported.
     unreported: Vec<Observation>,
     /// The observation number of the adoption's report, once it is sent.
-    said: Option<u64>,
+    report_number: Option<u64>,
 }
 
 impl Adoption {
@@ -122,7 +122,7 @@ impl Adoption {
     /// Stores an observation about an adopted run if the report has not been sent yet. Returns whether it did.
     pub fn holds_back(&mut self, observation: &Observation) -> bool {
         let is_ours = run_of(observation).is_some_and(|(_, incarnation)| self.runs.contains_key(&incarnation));
-        let waits = is_ours && self.said.is_none();
+        let waits = is_ours && self.report_number.is_none();
         if waits {
             self.unreported.push(observation.clone());
         }
@@ -133,7 +133,7 @@ impl Adoption {
     /// [`Self::set_report_number`]. Returns nothing if the report was sent before, or if other processes of the older
     /// sessions may still run.
     pub fn take_reports(&mut self, lingering: &BTreeSet<SessionId>) -> Vec<Observation> {
-        if self.said.is_some() || !self.sessions.is_disjoint(lingering) {
+        if self.report_number.is_some() || !self.sessions.is_disjoint(lingering) {
             return Vec::new();
         }
         let ending = |(incarnation, path): (&Incarnation, &Path)| Ending {
@@ -148,14 +148,14 @@ impl Adoption {
     }
 
     /// Notes the observation number of the report.
-    pub fn said(&mut self, number: u64) {
-        debug_assert!(self.said.is_none(), "an adoption is reported only once");
-        self.said = Some(number);
+    pub fn set_report_number(&mut self, number: u64) {
+        debug_assert!(self.report_number.is_none(), "an adoption is reported only once");
+        self.report_number = Some(number);
     }
 
     /// Whether the report of the adoption is among the observations up to `through`.
     pub fn is_applied(&self, through: u64) -> bool {
-        self.said.is_some_and(|said| said <= through)
+        self.report_number.is_some_and(|report_number| report_number <= through)
     }
 }
 

@@ -21,10 +21,10 @@ use crate::record::scope;
 
 mod cut_off;
 mod guard;
-mod kept;
 mod leaving;
 mod mail;
 mod sessions;
+mod surviving;
 
 const LEASE: Duration = Duration::from_secs(2);
 const BEAT: Duration = Duration::from_millis(200);
@@ -46,7 +46,7 @@ enum Order {
 }
 
 /// The simulated processes of a node, and their guard.
-struct Played {
+struct SimulatedProcesses {
     orders: Arc<Mutex<Vec<Order>>>,
     events: mpsc::Sender<ChildEvent>,
     guard: Arc<Mutex<Guard>>,
@@ -67,7 +67,7 @@ enum Guard {
     Hangs,
 }
 
-impl Played {
+impl SimulatedProcesses {
     fn renew(&self, session: SessionId, kill_at: BootTime) {
         if matches!(*self.guard.lock().unwrap(), Guard::Ignores | Guard::Hangs) {
             return;
@@ -90,7 +90,7 @@ impl Played {
     }
 }
 
-impl Processes for Played {
+impl Processes for SimulatedProcesses {
     fn now(&self) -> BootTime {
         BootTime::after_boot(self.began.elapsed())
     }
@@ -113,8 +113,8 @@ impl Processes for Played {
                 self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
             }
             ChildOrder::KillGuard => self.note(Order::KillGuard),
-            ChildOrder::TellGuard(ToGuard::Pace { .. }) => {}
-            ChildOrder::TellGuard(ToGuard::Limit { run, session, limit }) => {
+            ChildOrder::SendToGuard(ToGuard::Pace { .. }) => {}
+            ChildOrder::SendToGuard(ToGuard::Limit { run, session, limit }) => {
                 self.note(Order::Limit(run.incarnation.0, session, limit.grace));
             }
             other => panic!("no test expects {other:?}"),
@@ -125,8 +125,8 @@ impl Processes for Played {
 struct World {
     messages: mpsc::Receiver<RunnerWord>,
     /// The messages that a follower receives.
-    beside: mpsc::Receiver<RunnerWord>,
-    heard: mpsc::Sender<Heard>,
+    at_follower: mpsc::Receiver<RunnerWord>,
+    from_voters: mpsc::Sender<Heard>,
     events: mpsc::Sender<ChildEvent>,
     orders: Arc<Mutex<Vec<Order>>>,
     guard: Arc<Mutex<Guard>>,
@@ -137,19 +137,19 @@ struct World {
     _folder: TempDir,
 }
 
-fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
-    play_with_beat(BEAT, guard, test);
+fn simulate(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
+    simulate_with_beat(BEAT, guard, test);
 }
 
-fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut World)) {
+fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut World)) {
     pando_node_host::threads::on_paused_time(async {
         let folder = tempfile::tempdir().unwrap();
-        let (say, messages) = mpsc::channel(1_000);
-        let (heard, hearing) = mpsc::channel(1_000);
+        let (to_leader, messages) = mpsc::channel(1_000);
+        let (from_voters, voter_events) = mpsc::channel(1_000);
         let (events, children) = mpsc::channel(1_000);
         let orders = Arc::new(Mutex::new(Vec::new()));
         let guard = Arc::new(Mutex::new(guard));
-        let played = Played {
+        let processes = SimulatedProcesses {
             orders: orders.clone(),
             events: events.clone(),
             guard: guard.clone(),
@@ -164,17 +164,28 @@ fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut Worl
             slots: 8,
             pid: 1,
         };
-        let (say_beside, beside) = mpsc::channel(1_000);
-        let voters = Voters::new(BTreeMap::from([(leader(), say), ("n8".parse().unwrap(), say_beside)]));
-        let record = SessionRecord::open(folder.path(), scope::tests::place()).unwrap();
+        let (to_follower, at_follower) = mpsc::channel(1_000);
+        let voters = Voters::new(BTreeMap::from([(leader(), to_leader), ("n8".parse().unwrap(), to_follower)]));
+        let record = SessionRecord::open(folder.path(), scope::tests::example_scope()).unwrap();
         let pace = LeaseTimes { beat, lease: LEASE };
-        let (runner, _handle) = Runner::new(facts, pace, voters, played, record, another);
+        let (runner, _handle) = Runner::new(facts, pace, voters, processes, record, another);
         let stop = CancellationToken::new();
-        let feeds = Feeds { heard: hearing, children, stop_requested: stop.clone(), stop: stop.clone() };
+        let feeds = Feeds { heard: voter_events, children, stop_requested: stop.clone(), stop: stop.clone() };
         let running = Some(tokio::spawn(runner.run(feeds)));
         let answers = true;
-        test(&mut World { messages, beside, heard, events, orders, guard, stop, running, answers, _folder: folder })
-            .await;
+        test(&mut World {
+            messages,
+            at_follower,
+            from_voters,
+            events,
+            orders,
+            guard,
+            stop,
+            running,
+            answers,
+            _folder: folder,
+        })
+        .await;
     });
 }
 
@@ -197,7 +208,7 @@ fn wanted(number: u64) -> Wanted {
     Wanted { path: path(), incarnation: Incarnation(number), after: None, delay: Duration::ZERO, spec }
 }
 
-fn kept(number: u64) -> Wanted {
+fn surviving(number: u64) -> Wanted {
     let mut spec = ProcessSpec::new(Command { program: "true".into(), args: vec![] });
     spec.on_disconnect = OnDisconnect::Keep;
     Wanted { spec: Arc::new(spec), ..wanted(number) }
@@ -235,21 +246,21 @@ fn gone(session: SessionId) -> ChildEvent {
 }
 
 impl World {
-    async fn tell(&self, message: LeaderWord) {
-        self.heard.send(Heard::Message(leader(), message)).await.unwrap();
+    async fn leader_sends(&self, message: LeaderWord) {
+        self.from_voters.send(Heard::Message(leader(), message)).await.unwrap();
     }
 
     async fn applied(&self, session: SessionId, through: u64) {
-        self.tell(LeaderWord::Applied { session, through }).await;
+        self.leader_sends(LeaderWord::Applied { session, through }).await;
     }
 
     async fn over(&self, session: SessionId) {
-        self.tell(LeaderWord::Over { session }).await;
+        self.leader_sends(LeaderWord::Over { session }).await;
     }
 
     async fn desire(&self, session: SessionId, index: u64, run: Vec<Wanted>, end: Vec<u64>) {
         let end = end.into_iter().map(ending).collect();
-        self.tell(LeaderWord::Desired(Desired { session, index, run, end })).await;
+        self.leader_sends(LeaderWord::Desired(Desired { session, index, run, end })).await;
     }
 
     /// The runner's next message other than `Beat`, `Holds` and `Build`. Beats are answered meanwhile, if `answers` is
@@ -258,7 +269,7 @@ impl World {
         loop {
             match self.messages.recv().await.expect("the runner has ended") {
                 RunnerWord::Beat { session, number, .. } if self.answers => {
-                    self.tell(LeaderWord::Answer { session, number }).await;
+                    self.leader_sends(LeaderWord::Answer { session, number }).await;
                 }
                 RunnerWord::Beat { .. } | RunnerWord::Holds { .. } | RunnerWord::Build(_) => {}
                 message => return message,
@@ -296,7 +307,7 @@ impl World {
     }
 
     async fn granted(&self, request: &SessionRequest, session: SessionId) {
-        self.tell(LeaderWord::Granted { nonce: request.nonce, session }).await;
+        self.leader_sends(LeaderWord::Granted { nonce: request.nonce, session }).await;
     }
 
     /// Grants [`FIRST`], and starts these runs under it.
@@ -308,7 +319,7 @@ impl World {
     }
 
     /// Asks the runner to shut down, and expects its report `Leaving`.
-    async fn tell_to_go(&mut self) {
+    async fn request_shutdown(&mut self) {
         self.stop.cancel();
         assert_eq!(self.observed().await.2, Observation::Leaving);
     }

@@ -23,13 +23,13 @@ fn settled(number: u64) -> RunnerWord {
 }
 
 #[tokio::test]
-async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_or_its_answer() {
+async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answer() {
     let cluster = Cluster::new("grove");
     let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) =
+    let (voters, mut events, _tasks) =
         connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
@@ -38,31 +38,32 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     streams.sort_by_key(|stream| stream.channel as u8);
     let [session, lease, mail] = &mut streams[..] else { unreachable!() };
     assert_eq!([session.channel, lease.channel, mail.channel], [Channel::Session, Channel::Lease, Channel::Mail]);
-    assert!(matches!(timeout(LIMIT, heard.recv()).await, Ok(Some(Heard::Connected(_)))));
+    assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(Heard::Connected(_)))));
 
     // These messages exceed the window of the stream, and the test reads none of them.
-    (1..=16).for_each(|number| voters.say(&settled(number)));
+    (1..=16).for_each(|number| voters.broadcast(&settled(number)));
     let blocked = async {
         while !voters.idle().is_empty() {
             tokio::task::yield_now().await;
         }
     };
     timeout(LIMIT, blocked).await.expect("words wait");
-    voters.say(&beat());
+    voters.broadcast(&beat());
     assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
 
     // The runner still reads a stream whose other direction is blocked. A flood on the mail stream does not block the
     // answers to beats.
     let flood = LeaderWord::Applied { session: SESSION, through: 1 };
     session.writer.send(&LeaderWord::Over { session: SESSION }).await.unwrap();
-    let next = timeout(LIMIT, heard.recv()).await.expect("a word on a stream that is blocked the other way");
+    let next = timeout(LIMIT, events.recv()).await.expect("a word on a stream that is blocked the other way");
     assert!(matches!(next, Some(Heard::Message(_, LeaderWord::Over { .. }))), "{next:?}");
     let answer = LeaderWord::Answer { session: SESSION, number: 7 };
-    for _ in 0..HEARD_WAITING / 2 {
+    for _ in 0..EVENTS_WAITING / 2 {
         mail.writer.send(&flood).await.unwrap();
     }
     lease.writer.send(&answer).await.unwrap();
-    let answered = async { while !matches!(heard.recv().await, Some(Heard::Message(_, LeaderWord::Answer { .. }))) {} };
+    let answered =
+        async { while !matches!(events.recv().await, Some(Heard::Message(_, LeaderWord::Answer { .. }))) {} };
     timeout(LIMIT, answered).await.expect("an answer");
     stop.cancel();
 }
@@ -74,7 +75,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) =
+    let (voters, mut events, _tasks) =
         connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: BTreeMap<u8, IncomingStream> = BTreeMap::new();
     while streams.len() < 3 {
@@ -82,7 +83,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         streams.insert(stream.channel as u8, stream);
     }
     let mut connected = async || {
-        assert!(matches!(timeout(LIMIT, heard.recv()).await, Ok(Some(Heard::Connected(_)))), "not told");
+        assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(Heard::Connected(_)))), "not told");
     };
     connected().await;
     for channel in [Channel::Mail, Channel::Session] {
@@ -91,7 +92,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         assert_eq!(again.channel, channel);
         streams.insert(channel as u8, again);
         connected().await;
-        voters.say(&beat());
+        voters.broadcast(&beat());
         let lease = streams.get_mut(&(Channel::Lease as u8)).unwrap();
         assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
     }
@@ -101,7 +102,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         RunnerWord::Build(pando_node_host::builds::own(1))
     );
     let holds = RunnerWord::Holds { session: SESSION, hand: 3, window: None };
-    voters.say(&holds);
+    voters.broadcast(&holds);
     for channel in [Channel::Mail, Channel::Session] {
         let stream = streams.get_mut(&(channel as u8)).unwrap();
         assert_eq!(timeout(LIMIT, stream.reader.expect::<RunnerWord>()).await.expect("a word").unwrap(), holds);

@@ -28,14 +28,14 @@ const WRITE_BYTES: usize = 64 << 10;
 const SETTLED_KNOWN: usize = 1_000;
 /// The cluster delivers messages beyond the prefetch to a fast worker. If such a message still waits after this time,
 /// it returns to the mailbox for other workers. The time is 20 times what the worker should have needed.
-const AHEAD_PATIENCE: Duration = Duration::from_millis(500);
+const QUEUED_TIMEOUT: Duration = Duration::from_millis(500);
 /// If a worker in a pool settles nothing for this long, all messages that wait for it go back to the mailbox.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
 /// The number of bytes of a refused line that are quoted in the cause of an exit.
 const QUOTED_BYTES: usize = 120;
 /// A worker that still runs this long after its socket closed is killed. The delay is needed because the socket of a
 /// dying process closes a moment before the node learns of the exit.
-const CLOSED_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limits from a run's spec. The spec may change while the run goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub struct WorkerState {
     /// The `stop` and `error` lines that wait to be written to the worker.
     lines: VecDeque<ToWorker>,
     /// The time of the last progress of each started delivery, with its number.
-    heard_of: BTreeSet<(Instant, u64)>,
+    last_progress: BTreeSet<(Instant, u64)>,
     /// The time since which the worker has held messages without working on any.
     idle_since: Option<Instant>,
     closed_since: Option<Instant>,
@@ -119,7 +119,7 @@ enum DeliveryStage {
     /// The message was written to the worker, or is being written.
     Given,
     /// The worker started the message at `since`, and last reported progress at `progress_at`.
-    Started { since: Instant, heard: Instant },
+    Started { since: Instant, progress_at: Instant },
 }
 
 impl WorkerState {
@@ -143,7 +143,7 @@ impl WorkerState {
             settled: VecDeque::new(),
             waiting: VecDeque::new(),
             lines: VecDeque::new(),
-            heard_of: BTreeSet::new(),
+            last_progress: BTreeSet::new(),
             idle_since: None,
             closed_since: None,
             invalid_in_a_row: 0,
@@ -177,7 +177,7 @@ impl WorkerState {
             }
             self.waiting.push_back((number, now, Message { id, attempt, life, payload, headers }));
         }
-        self.look_for_work(now);
+        self.update_idle_timer(now);
         self.update_window(now);
     }
 
@@ -200,11 +200,11 @@ impl WorkerState {
         self.began = self.began.map(later);
         self.idle_since = self.idle_since.map(later);
         self.waiting.iter_mut().for_each(|(_, since, _)| *since = later(*since));
-        self.heard_of =
-            std::mem::take(&mut self.heard_of).into_iter().map(|(at, number)| (later(at), number)).collect();
-        for (at, number) in &self.heard_of {
-            if let Some(DeliveryStage::Started { heard, .. }) = self.held.get_mut(number) {
-                *heard = *at;
+        self.last_progress =
+            std::mem::take(&mut self.last_progress).into_iter().map(|(at, number)| (later(at), number)).collect();
+        for (at, number) in &self.last_progress {
+            if let Some(DeliveryStage::Started { progress_at, .. }) = self.held.get_mut(number) {
+                *progress_at = *at;
             }
         }
     }
@@ -216,12 +216,12 @@ impl WorkerState {
     }
 
     /// Handles a line from the worker.
-    pub fn hear(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
-        let heard = match line {
-            Line::Whole(line) => self.parse(line).and_then(|word| self.take(word, now, outputs)),
+    pub fn handle_line(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
+        let result = match line {
+            Line::Whole(line) => self.parse(line).and_then(|message| self.handle_message(message, now, outputs)),
             Line::TooLong => Err(format!("a line of more than {MAX_LINE} bytes")),
         };
-        match heard {
+        match result {
             Ok(()) => self.invalid_in_a_row = 0,
             Err(why) => {
                 self.refused = Some(refusal(&line, &why));
@@ -234,14 +234,14 @@ impl WorkerState {
 
     fn parse(&mut self, line: &[u8]) -> Result<FromWorker, String> {
         let has_key = |id: &str| self.numbers.get(id).is_some_and(|number| self.keyed.contains(number));
-        let (word, is_left_out) = FromWorker::parse_for(line, has_key)?;
+        let (message, is_left_out) = FromWorker::parse_for(line, has_key)?;
         if is_left_out && !std::mem::replace(&mut self.has_warned_of_fields, true) {
             tracing::warn!(
                 "the fields for state and follow-ups in a worker's \"done\" have no effect, because its message has \
                  no key and no follow-up has \"to\": if they should have one, send the message with a key"
             );
         }
-        Ok(word)
+        Ok(message)
     }
 
     /// Notes that the worker's socket has closed.
@@ -249,12 +249,12 @@ impl WorkerState {
         self.closed_since.get_or_insert(now);
     }
 
-    /// When the caller must next call [`Self::judge`].
+    /// When the caller must next call [`Self::check_timeouts`].
     pub fn deadline(&self) -> Option<Instant> {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
         }
-        let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + AHEAD_PATIENCE);
+        let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + QUEUED_TIMEOUT);
         let growth = self.window.as_ref().and_then(DeliveryWindow::deadline);
         [self.verdict_at(), back, self.stalls_at(), growth].into_iter().flatten().min()
     }
@@ -263,17 +263,17 @@ impl WorkerState {
     fn verdict_at(&self) -> Option<Instant> {
         // A worker with a closed socket cannot report anything, so the other timeouts no longer apply.
         if let Some(since) = self.closed_since {
-            return Some(since + CLOSED_PATIENCE);
+            return Some(since + CLOSED_TIMEOUT);
         }
         let unready = self.began.filter(|_| self.limits.makes_ready && self.readiness.is_none());
-        let hung = self.heard_of.first().map(|(at, _)| *at + self.limits.handling_timeout);
+        let hung = self.last_progress.first().map(|(at, _)| *at + self.limits.handling_timeout);
         let idle = self.idle_since.map(|since| since + self.limits.handling_timeout);
         [unready.map(|began| began + READY_WITHIN), hung, idle].into_iter().flatten().min()
     }
 
     /// Checks all timeouts. It returns messages that have waited too long to the mailbox, and decides whether to kill
     /// the worker. The caller must first handle all lines that arrived before `now`.
-    pub fn judge(&mut self, now: Instant, outputs: &mut Outputs) {
+    pub fn check_timeouts(&mut self, now: Instant, outputs: &mut Outputs) {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
@@ -285,9 +285,9 @@ impl WorkerState {
         }
         let limit = self.limits.handling_timeout;
         let is_over = |since: Option<Instant>, limit| since.is_some_and(|since| now >= since + limit);
-        let hung = self.heard_of.iter().take_while(|(at, _)| *at + limit <= now);
+        let hung = self.last_progress.iter().take_while(|(at, _)| *at + limit <= now);
         let deliveries: BTreeSet<u64> = hung.map(|(_, number)| *number).collect();
-        let verdict = if is_over(self.closed_since, CLOSED_PATIENCE) {
+        let verdict = if is_over(self.closed_since, CLOSED_TIMEOUT) {
             KillReason::Closed
         } else if !deliveries.is_empty() {
             KillReason::Hung { limit, deliveries }
@@ -325,7 +325,7 @@ impl WorkerState {
     /// delivery that now counts as started.
     pub fn written(&mut self, now: Instant) -> Option<u64> {
         self.update_window(now);
-        if self.says_what_it_starts() || self.closed_since.is_some() {
+        if self.reports_starts() || self.closed_since.is_some() {
             return None;
         }
         // Such a worker has at most one message, which counts as started as soon as it is written.
@@ -353,13 +353,13 @@ impl WorkerState {
         Remains { started, blamed, unstarted: given.map(|(number, _)| *number).collect(), refused }
     }
 
-    fn says_what_it_starts(&self) -> bool {
+    fn reports_starts(&self) -> bool {
         self.readiness.is_some_and(|readiness| readiness.starts)
     }
 
     fn may_give(&self) -> bool {
         // Deliveries beyond the worker's prefetch or window wait on the node.
-        !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.room() > 0
+        !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.free_capacity() > 0
     }
 
     /// The most messages that both the worker and its mailbox allow. There is no limit before the worker is ready.
@@ -372,7 +372,7 @@ impl WorkerState {
     }
 
     /// The number of further messages that the worker may get now.
-    fn room(&self) -> usize {
+    fn free_capacity(&self) -> usize {
         let window = self.window.as_ref().map_or(usize::MAX, DeliveryWindow::size);
         window.min(self.prefetch()).saturating_sub(self.numbers.len())
     }
@@ -380,22 +380,22 @@ impl WorkerState {
     fn update_window(&mut self, now: Instant) {
         let has_backlog = !self.waiting.is_empty() || self.lowered.is_some();
         if let Some(window) = &mut self.window {
-            window.update(Load { given: self.numbers.len(), started: self.heard_of.len(), has_backlog }, now);
+            window.update(Load { given: self.numbers.len(), started: self.last_progress.len(), has_backlog }, now);
         }
     }
 
     /// The time at which the messages that the window holds back have waited too long for a busy worker.
     fn stalls_at(&self) -> Option<Instant> {
-        let is_held_back = self.room() < self.prefetch_left() && !self.heard_of.is_empty();
-        let (_, since, _) = self.waiting.get(self.room()).filter(|_| is_held_back)?;
+        let is_held_back = self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
+        let (_, since, _) = self.waiting.get(self.free_capacity()).filter(|_| is_held_back)?;
         Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
     }
 
     /// Returns messages that wait for a slow worker to the mailbox. Messages that the worker may get now stay.
     fn give_back(&mut self, now: Instant, outputs: &mut Outputs) {
         let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
-        let staying = if is_stalled { self.room() } else { self.prefetch_left() };
-        while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + AHEAD_PATIENCE <= now) {
+        let staying = if is_stalled { self.free_capacity() } else { self.prefetch_left() };
+        while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + QUEUED_TIMEOUT <= now) {
             let Some((number, ..)) = self.waiting.remove(staying) else { return };
             self.held.remove(&number);
             self.asked.remove(&number);
@@ -421,11 +421,11 @@ impl WorkerState {
         self.settled.iter().rev().any(|settled| settled == id)
     }
 
-    fn take(&mut self, word: FromWorker, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
-        if self.readiness.is_none() && !matches!(word, FromWorker::Ready { .. }) {
+    fn handle_message(&mut self, message: FromWorker, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
+        if self.readiness.is_none() && !matches!(message, FromWorker::Ready { .. }) {
             return Err("the first line must be \"ready\"".into());
         }
-        match word {
+        match message {
             FromWorker::Ready { starts, prefetch, concurrency } => {
                 if self.readiness.is_some() {
                     return Err("\"ready\" was said already".into());
@@ -469,16 +469,16 @@ impl WorkerState {
             FromWorker::DoneWith { id, mut effects } => {
                 // If no sender waits for the reply, drop it, so that it does not count towards the size limit.
                 effects.reply.take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
-                let word = match effects.check_size() {
+                let outcome = match effects.check_size() {
                     Ok(()) => Word::DoneWith(effects),
                     Err(error) => Word::Rejected { error },
                 };
-                return self.settle(vec![id], &word, now, outputs);
+                return self.settle(vec![id], &outcome, now, outputs);
             }
             FromWorker::Failed { id, error, retry } => {
                 let error = shortened(error);
-                let word = if retry { Word::Failed { error } } else { Word::Rejected { error } };
-                return self.settle(vec![id], &word, now, outputs);
+                let outcome = if retry { Word::Failed { error } } else { Word::Rejected { error } };
+                return self.settle(vec![id], &outcome, now, outputs);
             }
             FromWorker::RetryAfter { id, error, after } => {
                 return self.settle(vec![id], &Word::RetryAfter { error: shortened(error), after }, now, outputs);
@@ -499,18 +499,22 @@ impl WorkerState {
         let begins = !matches!(stage, DeliveryStage::Started { .. });
         match stage {
             DeliveryStage::Started { .. } if !again => return false,
-            DeliveryStage::Started { heard, .. } => _ = self.heard_of.remove(&(std::mem::replace(heard, now), number)),
-            DeliveryStage::Waiting | DeliveryStage::Given => *stage = DeliveryStage::Started { since: now, heard: now },
+            DeliveryStage::Started { progress_at, .. } => {
+                _ = self.last_progress.remove(&(std::mem::replace(progress_at, now), number));
+            }
+            DeliveryStage::Waiting | DeliveryStage::Given => {
+                *stage = DeliveryStage::Started { since: now, progress_at: now }
+            }
         }
-        self.heard_of.insert((now, number));
-        self.concurrency = self.concurrency.max(self.heard_of.len());
+        self.last_progress.insert((now, number));
+        self.concurrency = self.concurrency.max(self.last_progress.len());
         self.idle_since = None;
         begins
     }
 
     /// Settles the messages that the worker holds. Returns an error for the first id that it neither holds nor has
     /// recently settled.
-    fn settle(&mut self, ids: Vec<String>, word: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
+    fn settle(&mut self, ids: Vec<String>, outcome: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
         let mut wrong = None;
         for id in ids {
             let Some(number) = self.numbers.remove(&id) else {
@@ -520,8 +524,8 @@ impl WorkerState {
                 continue;
             };
             let (mut took, prefetch) = (Duration::ZERO, self.prefetch());
-            if let Some(DeliveryStage::Started { since, heard }) = self.held.remove(&number) {
-                self.heard_of.remove(&(heard, number));
+            if let Some(DeliveryStage::Started { since, progress_at }) = self.held.remove(&number) {
+                self.last_progress.remove(&(progress_at, number));
                 took = now.saturating_duration_since(since);
             }
             if let Some(window) = &mut self.window {
@@ -533,25 +537,25 @@ impl WorkerState {
             self.last_result = Some(now);
             self.idle_since = None;
             // If no sender waits for the reply, drop it, because it would only enlarge the log.
-            let word = match word {
+            let outcome = match outcome {
                 Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
-                word => word.clone(),
+                outcome => outcome.clone(),
             };
             self.asked.remove(&number);
             self.keyed.remove(&number);
-            outputs.settlements.push(Settlement { hand: number, word });
+            outputs.settlements.push(Settlement { hand: number, word: outcome });
             if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();
             }
             self.settled.push_back(id);
         }
-        self.look_for_work(now);
+        self.update_idle_timer(now);
         wrong.map_or(Ok(()), Err)
     }
 
     /// Starts the idle timer if the worker holds messages and works on none. Otherwise it stops the timer.
-    fn look_for_work(&mut self, now: Instant) {
-        if self.held.is_empty() || !self.heard_of.is_empty() {
+    fn update_idle_timer(&mut self, now: Instant) {
+        if self.held.is_empty() || !self.last_progress.is_empty() {
             self.idle_since = None;
         } else {
             self.idle_since.get_or_insert(now);

@@ -14,7 +14,7 @@ use crate::messages::{KillReason, Remains};
 const SOON: Duration = Duration::from_secs(20);
 const RUN: Incarnation = Incarnation(1);
 
-struct Played {
+struct SimulatedWorker {
     handle: WorkerHandle,
     reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     held_up: watch::Sender<bool>,
@@ -24,9 +24,9 @@ struct Played {
     _data: TempDir,
 }
 
-impl Played {
+impl SimulatedWorker {
     /// A worker that has connected and sent this line.
-    async fn with(limits: WorkerLimits, said: &str) -> Self {
+    async fn with(limits: WorkerLimits, sent: &str) -> Self {
         let data = tempfile::tempdir().unwrap();
         let socket = SocketFolder::open(data.path(), "mark")
             .unwrap()
@@ -47,29 +47,29 @@ impl Played {
         handle.begun();
         let stream = UnixStream::connect(&path).await.unwrap();
         let lines = Lines::of(MAX_LINE_TO_WORKER);
-        let mut played = Self { handle, reports, held_up, stream, lines, path, _data: data };
-        played.say(said).await;
-        played
+        let mut worker = Self { handle, reports, held_up, stream, lines, path, _data: data };
+        worker.send(sent).await;
+        worker
     }
 
     async fn ready() -> Self {
-        let mut played = Self::with(limits(SOON * 9), r#"{"type":"ready","starts":true}"#).await;
-        assert!(matches!(played.outputs().await, RunReport::WorkerReady(_)));
-        played
+        let mut worker = Self::with(limits(SOON * 9), r#"{"type":"ready","starts":true}"#).await;
+        assert!(matches!(worker.next_report().await, RunReport::WorkerReady(_)));
+        worker
     }
 
-    async fn say(&mut self, line: &str) {
+    async fn send(&mut self, line: &str) {
         self.stream.write_all(format!("{line}\n").as_bytes()).await.unwrap();
     }
 
-    async fn outputs(&mut self) -> RunReport {
+    async fn next_report(&mut self) -> RunReport {
         match timeout(SOON, self.reports.recv()).await {
-            Ok(Some((RUN, word))) => word,
+            Ok(Some((RUN, report))) => report,
             other => panic!("{other:?} instead of a word of the handle"),
         }
     }
 
-    async fn heard(&mut self) -> ToWorker {
+    async fn receive(&mut self) -> ToWorker {
         loop {
             match self.lines.next_line() {
                 Some(Line::Whole(line)) => return ToWorker::parse(line).unwrap(),
@@ -107,100 +107,100 @@ fn hand(number: u64, bytes: usize) -> Hand {
 
 #[tokio::test]
 async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order() {
-    let mut played = Played::ready().await;
-    played.handle.deliver((1..=5_000).map(|number| hand(number, 100)).collect());
-    let mut said = Vec::new();
+    let mut worker = SimulatedWorker::ready().await;
+    worker.handle.deliver((1..=5_000).map(|number| hand(number, 100)).collect());
+    let mut sent = Vec::new();
     for number in 1..=5_000 {
-        let ToWorker::Message(message) = played.heard().await else { panic!("no message") };
+        let ToWorker::Message(message) = worker.receive().await else { panic!("no message") };
         assert_eq!(message.id, format!("m{number}"));
-        FromWorker::Done { ids: vec![message.id], reply: None }.write(&mut said);
+        FromWorker::Done { ids: vec![message.id], reply: None }.write(&mut sent);
     }
-    played.stream.write_all(&said).await.unwrap();
-    let (mut settled, mut words) = (Vec::new(), 0);
+    worker.stream.write_all(&sent).await.unwrap();
+    let (mut settled, mut reports) = (Vec::new(), 0);
     while settled.len() < 5_000 {
-        let RunReport::Settled(batch) = played.outputs().await else { panic!("no settlements") };
+        let RunReport::Settled(batch) = worker.next_report().await else { panic!("no settlements") };
         settled.extend(batch.into_iter().map(|settlement| settlement.hand));
-        words += 1;
+        reports += 1;
     }
     assert_eq!(settled, (1..=5_000).collect::<Vec<_>>());
-    assert!(words <= 100, "{words} words for 5,000 settlements");
+    assert!(reports <= 100, "{reports} words for 5,000 settlements");
 }
 
 #[tokio::test]
 async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
-    let mut played = Played::ready().await;
+    let mut worker = SimulatedWorker::ready().await;
     let (megabyte, mut sent) = (vec![b'x'; 1 << 20], 0);
     // The node keeps reading until it decides to kill the worker.
     while sent < 12 * (MAX_LINE >> 20) {
-        played.stream.write_all(&megabyte).await.unwrap();
+        worker.stream.write_all(&megabyte).await.unwrap();
         sent += 1;
     }
-    let RunReport::Kill(KillReason::InvalidLines(why)) = played.outputs().await else { panic!("no verdict") };
+    let RunReport::Kill(KillReason::InvalidLines(why)) = worker.next_report().await else { panic!("no verdict") };
     assert!(why.contains("a line of more than"), "{why}");
-    let ToWorker::Error { error } = played.heard().await else { panic!("no error") };
+    let ToWorker::Error { error } = worker.receive().await else { panic!("no error") };
     assert_eq!(error, why);
 }
 
 #[tokio::test]
 async fn nonsense_and_what_is_not_held_are_answered() {
-    let mut played = Played::ready().await;
+    let mut worker = SimulatedWorker::ready().await;
     for (line, expected) in [
         ("good morning", "no JSON object"),
         (r#"{"type":"dance"}"#, "unknown type"),
         (r#"{"type":"done","id":"m1"}"#, "not held"),
     ] {
-        played.say(line).await;
-        let ToWorker::Error { error } = played.heard().await else { panic!("no error") };
+        worker.send(line).await;
+        let ToWorker::Error { error } = worker.receive().await else { panic!("no error") };
         assert!(error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_worker_that_hangs_and_one_that_idles_are_told_of_in_time() {
+async fn a_hung_worker_and_an_idle_one_are_reported_in_time() {
     for (started, expected) in [(true, "Hung"), (false, "Idle")] {
         let limit = Duration::from_millis(50);
-        let mut played = Played::with(limits(limit), r#"{"type":"ready","starts":true}"#).await;
-        assert!(matches!(played.outputs().await, RunReport::WorkerReady(_)));
-        played.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
+        let mut worker = SimulatedWorker::with(limits(limit), r#"{"type":"ready","starts":true}"#).await;
+        assert!(matches!(worker.next_report().await, RunReport::WorkerReady(_)));
+        worker.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
         if started {
-            played.heard().await;
-            played.say(r#"{"type":"started","id":"m1"}"#).await;
+            worker.receive().await;
+            worker.send(r#"{"type":"started","id":"m1"}"#).await;
         }
-        let RunReport::Kill(verdict) = played.outputs().await else { panic!("no verdict") };
+        let RunReport::Kill(verdict) = worker.next_report().await else { panic!("no verdict") };
         assert!(format!("{verdict:?}").starts_with(expected), "{verdict:?}");
-        played.handle.ended();
-        let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
+        worker.handle.ended();
+        let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
         assert_eq!(remains.blamed, if started { vec![1] } else { vec![] });
     }
 }
 
 #[tokio::test]
-async fn a_worker_that_closes_its_socket_is_told_of_and_its_end_names_what_it_started() {
-    let mut played = Played::ready().await;
-    played.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
-    played.heard().await;
-    played.say(r#"{"type":"started","id":"m1"}"#).await;
-    played.stream.shutdown().await.unwrap();
-    assert!(matches!(played.outputs().await, RunReport::Kill(KillReason::Closed)));
-    played.handle.ended();
-    let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
+async fn a_worker_that_closes_its_socket_is_reported_with_its_started_messages() {
+    let mut worker = SimulatedWorker::ready().await;
+    worker.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
+    worker.receive().await;
+    worker.send(r#"{"type":"started","id":"m1"}"#).await;
+    worker.stream.shutdown().await.unwrap();
+    assert!(matches!(worker.next_report().await, RunReport::Kill(KillReason::Closed)));
+    worker.handle.ended();
+    let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
     assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
 }
 
 #[tokio::test]
-async fn stop_is_said_before_the_on_worker_event_so_and_what_is_settled_until_the_end_counts() {
-    let mut played = Played::ready().await;
-    played.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
-    let ToWorker::Message(_) = played.heard().await else { panic!("no message") };
-    let ToWorker::Message(_) = played.heard().await else { panic!("no message") };
+async fn the_stop_line_comes_before_the_signal_and_settlements_count_until_the_end() {
+    let mut worker = SimulatedWorker::ready().await;
+    worker.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
+    let ToWorker::Message(_) = worker.receive().await else { panic!("no message") };
+    let ToWorker::Message(_) = worker.receive().await else { panic!("no message") };
     let grace = Some(SOON);
-    played.handle.stop(grace);
-    assert!(matches!(played.outputs().await, RunReport::StopSent(most) if most == grace));
-    assert_eq!(played.heard().await, ToWorker::Stop);
-    played.say(r#"{"type":"done","id":"m1"}"#).await;
-    played.say(r#"{"type":"returned","id":"m2"}"#).await;
+    worker.handle.stop(grace);
+    assert!(matches!(worker.next_report().await, RunReport::StopSent(most) if most == grace));
+    assert_eq!(worker.receive().await, ToWorker::Stop);
+    worker.send(r#"{"type":"done","id":"m1"}"#).await;
+    worker.send(r#"{"type":"returned","id":"m2"}"#).await;
     // The worker's processes are gone before the node has read these lines.
-    let Played { handle, mut reports, stream, .. } = played;
+    let SimulatedWorker { handle, mut reports, stream, .. } = worker;
     drop(stream);
     handle.ended();
     let mut settled = Vec::new();
@@ -214,26 +214,26 @@ async fn stop_is_said_before_the_on_worker_event_so_and_what_is_settled_until_th
             other => panic!("{other:?}"),
         }
     }
-    let words: Vec<_> = settled.into_iter().map(|settlement| (settlement.hand, settlement.word)).collect();
-    assert_eq!(words, [(1, Word::Done { reply: None }), (2, Word::Returned)]);
+    let outcomes: Vec<_> = settled.into_iter().map(|settlement| (settlement.hand, settlement.word)).collect();
+    assert_eq!(outcomes, [(1, Word::Done { reply: None }), (2, Word::Returned)]);
 }
 
 #[tokio::test]
 async fn a_worker_that_does_not_read_holds_up_neither_its_stop_nor_its_end() {
-    let mut played = Played::ready().await;
-    played.handle.deliver((1..=100).map(|number| hand(number, 1 << 20)).collect());
-    played.handle.stop(None);
-    assert!(matches!(played.outputs().await, RunReport::StopSent(None)));
-    played.handle.ended();
-    let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
+    let mut worker = SimulatedWorker::ready().await;
+    worker.handle.deliver((1..=100).map(|number| hand(number, 1 << 20)).collect());
+    worker.handle.stop(None);
+    assert!(matches!(worker.next_report().await, RunReport::StopSent(None)));
+    worker.handle.ended();
+    let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
     assert_eq!(remains, Remains { unstarted: vec![1], ..Remains::default() }, "it started nothing");
 }
 
 #[tokio::test]
 async fn there_is_one_connection_and_the_socket_is_gone_with_it() {
-    let played = Played::ready().await;
-    assert!(!played.path.exists());
-    assert!(UnixStream::connect(&played.path).await.is_err());
+    let worker = SimulatedWorker::ready().await;
+    assert!(!worker.path.exists());
+    assert!(UnixStream::connect(&worker.path).await.is_err());
 }
 
 #[tokio::test]
@@ -288,12 +288,12 @@ async fn the_rust_client_works_through_what_it_is_given() {
         "m5" => Err("five".parse::<i32>().unwrap_err().into()),
         id => Ok(format!("did {id}")),
     }));
-    let mut outputs = async || timeout(SOON, reports.recv()).await.expect("a word").expect("the task");
-    assert!(matches!(outputs().await, (RUN, RunReport::WorkerReady(Readiness { starts: true, prefetch: 50 }))));
+    let mut next_report = async || timeout(SOON, reports.recv()).await.expect("a word").expect("the task");
+    assert!(matches!(next_report().await, (RUN, RunReport::WorkerReady(Readiness { starts: true, prefetch: 50 }))));
     handle.deliver((1..=1_000).map(|number| hand(number, 10)).collect());
     let mut settled = std::collections::BTreeMap::new();
     while settled.len() < 1_000 {
-        let (_, RunReport::Settled(batch)) = outputs().await else { panic!("no settlements") };
+        let (_, RunReport::Settled(batch)) = next_report().await else { panic!("no settlements") };
         settled.extend(batch.into_iter().map(|settlement| (settlement.hand, settlement.word)));
     }
     assert_eq!(settled[&1], Word::Done { reply: Some("did m1".into()) });
@@ -321,9 +321,9 @@ async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing(
     let (mut stream, _) = node.accept().await.unwrap();
     let Hand { id, attempt, life, headers, payload, .. } = hand(1, 1);
     let message = ToWorker::Message(Message { id: id.clone(), attempt, life, payload, headers });
-    let mut said = Vec::new();
-    message.write(&mut said);
-    stream.write_all(&said).await.unwrap();
+    let mut sent = Vec::new();
+    message.write(&mut sent);
+    stream.write_all(&sent).await.unwrap();
     let mut lines = BufReader::new(&mut stream).lines();
     for expected in [
         FromWorker::Ready { starts: true, prefetch: None, concurrency: Some(1) },
@@ -339,17 +339,17 @@ async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing(
 }
 
 /// A worker that has received this many messages.
-async fn holding(messages: u64) -> Played {
-    let mut played = Played::ready().await;
-    played.handle.deliver((1..=messages).map(|number| hand(number, 1)).collect());
+async fn holding(messages: u64) -> SimulatedWorker {
+    let mut worker = SimulatedWorker::ready().await;
+    worker.handle.deliver((1..=messages).map(|number| hand(number, 1)).collect());
     for _ in 0..messages {
-        assert!(matches!(played.heard().await, ToWorker::Message(_)));
+        assert!(matches!(worker.receive().await, ToWorker::Message(_)));
     }
-    played
+    worker
 }
 
-fn settled_of(word: RunReport) -> Vec<u64> {
-    match word {
+fn settled_of(report: RunReport) -> Vec<u64> {
+    match report {
         RunReport::Settled(settlements) => settlements.into_iter().map(|settlement| settlement.hand).collect(),
         other => panic!("{other:?} instead of settlements"),
     }
@@ -357,41 +357,41 @@ fn settled_of(word: RunReport) -> Vec<u64> {
 
 #[tokio::test]
 async fn a_worker_that_is_held_up_is_not_read_until_it_may_go_on() {
-    let mut played = holding(2).await;
-    played.held_up.send_replace(true);
-    played.say(r#"{"type":"done","id":"m1"}"#).await;
+    let mut worker = holding(2).await;
+    worker.held_up.send_replace(true);
+    worker.send(r#"{"type":"done","id":"m1"}"#).await;
     // The task handles this delivery after the pause, so receiving it shows that the pause is in effect.
-    played.handle.deliver(vec![hand(3, 1)]);
-    assert!(matches!(played.heard().await, ToWorker::Message(_)), "it is still given what there is");
-    assert!(played.reports.try_recv().is_err());
-    played.held_up.send_replace(false);
-    assert_eq!(settled_of(played.outputs().await), [1]);
+    worker.handle.deliver(vec![hand(3, 1)]);
+    assert!(matches!(worker.receive().await, ToWorker::Message(_)), "it is still given what there is");
+    assert!(worker.reports.try_recv().is_err());
+    worker.held_up.send_replace(false);
+    assert_eq!(settled_of(worker.next_report().await), [1]);
 }
 
 #[tokio::test]
-async fn what_a_worker_said_while_it_was_held_up_counts_though_it_ends() {
-    let mut played = holding(2).await;
-    played.held_up.send_replace(true);
-    played.say(r#"{"type":"done","id":"m2"}"#).await;
-    played.handle.ended();
-    drop(played.stream);
+async fn lines_that_a_worker_sent_during_a_pause_count_although_it_ends() {
+    let mut worker = holding(2).await;
+    worker.held_up.send_replace(true);
+    worker.send(r#"{"type":"done","id":"m2"}"#).await;
+    worker.handle.ended();
+    drop(worker.stream);
     let next =
         async |reports: &mut mpsc::UnboundedReceiver<(Incarnation, RunReport)>| match timeout(SOON, reports.recv())
             .await
         {
-            Ok(Some((RUN, word))) => word,
+            Ok(Some((RUN, report))) => report,
             other => panic!("{other:?} instead of a word of the handle"),
         };
-    assert_eq!(settled_of(next(&mut played.reports).await), [2]);
-    assert!(matches!(next(&mut played.reports).await, RunReport::Closed(_)));
+    assert_eq!(settled_of(next(&mut worker.reports).await), [2]);
+    assert!(matches!(next(&mut worker.reports).await, RunReport::Closed(_)));
 }
 
 #[tokio::test]
 async fn a_worker_that_stops_is_read_though_all_are_held_up() {
-    let mut played = holding(1).await;
-    played.held_up.send_replace(true);
-    played.handle.stop(None);
-    assert!(matches!(played.outputs().await, RunReport::StopSent(None)));
-    played.say(r#"{"type":"done","id":"m1"}"#).await;
-    assert_eq!(settled_of(played.outputs().await), [1]);
+    let mut worker = holding(1).await;
+    worker.held_up.send_replace(true);
+    worker.handle.stop(None);
+    assert!(matches!(worker.next_report().await, RunReport::StopSent(None)));
+    worker.send(r#"{"type":"done","id":"m1"}"#).await;
+    assert_eq!(settled_of(worker.next_report().await), [1]);
 }

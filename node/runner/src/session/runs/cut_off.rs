@@ -56,25 +56,25 @@ impl LocalHealth {
 
 /// The paths, ports and slots that orphaned runs use. A new run that needs any of them must wait.
 #[derive(Default)]
-pub(super) struct TakenByStrays {
-    strays: BTreeSet<Incarnation>,
+pub(super) struct TakenByOrphans {
+    orphaned: BTreeSet<Incarnation>,
     paths: BTreeSet<Path>,
     ports: BTreeSet<u16>,
     free_slots: u32,
 }
 
-impl TakenByStrays {
+impl TakenByOrphans {
     /// Whether this run may start now. An orphaned run that restarts already has its path, ports and slots.
     pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
         let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
-        self.strays.contains(incarnation)
+        self.orphaned.contains(incarnation)
             || (spec.slots <= self.free_slots && !self.paths.contains(path) && has_its_ports())
     }
 
     /// Works like [`Self::admits`], and also takes the slots of the run.
     pub fn admit(&mut self, wanted: &Wanted) -> bool {
         let is_admitted = self.admits(wanted);
-        if is_admitted && !self.strays.contains(&wanted.incarnation) {
+        if is_admitted && !self.orphaned.contains(&wanted.incarnation) {
             self.free_slots -= wanted.spec.slots;
         }
         is_admitted
@@ -88,8 +88,8 @@ impl SessionRuns {
     }
 
     /// Marks a run as orphaned. The desired state no longer names it, and the caller is stopping it.
-    pub fn give_up(&mut self, number: Incarnation) {
-        self.strays.insert(number);
+    pub fn mark_orphaned(&mut self, number: Incarnation) {
+        self.orphaned.insert(number);
     }
 
     /// Notes that the log assigns the runs in `desired` to the current session. Returns the `stop_after` limits that
@@ -98,13 +98,13 @@ impl SessionRuns {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
         let mut limits = Vec::new();
         for (number, newest) in wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, None))) {
-            let was_stray = self.strays.remove(&number);
+            let was_orphaned = self.orphaned.remove(&number);
             let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
                 continue;
             };
             // A run that is being stopped keeps its old limit, because the cluster's timer relies on that limit.
             let newest = if let Some(Outlives::Until(newest)) = newest { newest } else { *limit };
-            if std::mem::replace(limit, newest) != newest || was_stray {
+            if std::mem::replace(limit, newest) != newest || was_orphaned {
                 limits.push((number, newest));
             }
         }
@@ -113,19 +113,20 @@ impl SessionRuns {
 
     /// The resources that orphaned runs use. Returns `None` if there are no orphaned runs, or if no other run waits to
     /// start.
-    pub(super) fn taken_by_strays(&self) -> Option<TakenByStrays> {
-        if self.strays.is_empty() || self.delayed.iter().all(|number| self.strays.contains(number)) {
+    pub(super) fn taken_by_orphans(&self) -> Option<TakenByOrphans> {
+        if self.orphaned.is_empty() || self.delayed.iter().all(|number| self.orphaned.contains(number)) {
             return None;
         }
-        let mut taken = TakenByStrays { strays: self.strays.clone(), free_slots: self.slots, ..Default::default() };
+        let mut taken =
+            TakenByOrphans { orphaned: self.orphaned.clone(), free_slots: self.slots, ..Default::default() };
         for (number, held) in &self.runs {
             let Some(spec) = &held.spec else { continue };
-            let is_stray = self.strays.contains(number);
-            if is_stray {
+            let is_orphaned = self.orphaned.contains(number);
+            if is_orphaned {
                 taken.paths.insert(held.path.clone());
                 taken.ports.extend(fixed_ports(&held.path, spec));
             }
-            if is_stray || matches!(held.state, Local::Running | Local::Stopping) {
+            if is_orphaned || matches!(held.state, Local::Running | Local::Stopping) {
                 taken.free_slots = taken.free_slots.saturating_sub(spec.slots);
             }
         }
@@ -200,7 +201,7 @@ impl SessionRuns {
         held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
         self.delayed.insert(incarnation);
         // Until the first desired state of a session arrives, the cluster may have given up the run.
-        self.strays.extend((self.acted_on == 0).then_some(incarnation));
+        self.orphaned.extend((self.acted_on == 0).then_some(incarnation));
         let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
         restart.failure = held.restarts.failure.take();
         Some(restart)

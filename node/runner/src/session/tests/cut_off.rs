@@ -64,7 +64,7 @@ impl World {
 
 #[test]
 fn a_crash_loop_during_an_outage_backs_off_and_is_reported_in_bounded_space() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.start_all(&[continuing(1, "/t/a")]).await;
         // The cluster never confirms this exit.
         world.happens(exited(1)).await;
@@ -86,7 +86,7 @@ fn a_crash_loop_during_an_outage_backs_off_and_is_reported_in_bounded_space() {
 
 #[test]
 fn unhealthy_workers_of_a_pool_take_turns_during_an_outage() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         let pool = [continuing(1, "/t/p/0"), continuing(2, "/t/p/1")];
         world.start_all(&pool).await;
         world.happens(checked(&pool[0], Some("got HTTP 500"))).await;
@@ -107,7 +107,7 @@ fn unhealthy_workers_of_a_pool_take_turns_during_an_outage() {
 
 #[test]
 fn nothing_starts_on_the_path_ports_or_slots_of_a_replaced_copy_until_it_has_ended() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         let mut copy = continuing(1, "/t/a");
         let spec = Arc::make_mut(&mut copy.spec);
         (spec.port, spec.slots) = (Some(8_000), 4);
@@ -133,7 +133,7 @@ fn nothing_starts_on_the_path_ports_or_slots_of_a_replaced_copy_until_it_has_end
 
 #[test]
 fn the_guard_counts_a_limit_from_a_new_session_only_once_the_log_names_the_run_under_it() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.start_all(&[patient(BEAT)]).await;
         world.lose_lease().await;
         world.reconnect().await;
@@ -150,7 +150,7 @@ fn the_guard_counts_a_limit_from_a_new_session_only_once_the_log_names_the_run_u
 
 #[test]
 fn a_stop_by_the_guard_is_reported_before_the_exit() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.start_all(&[patient(BEAT)]).await;
         world.lose_lease().await;
         let run = RunId { incarnation: Incarnation(1), probe: 0 };

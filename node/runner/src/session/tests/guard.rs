@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_gone() {
-    play(Guard::Ignores, async |world| {
+    simulate(Guard::Ignores, async |world| {
         world.grant(FIRST).await;
         assert_eq!(world.pass(LEASE / 2 + BEAT).await, []);
         assert_eq!(world.orders(), [Order::KillGuard]);
@@ -19,7 +19,7 @@ fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_go
 
 #[test]
 fn a_node_that_is_cut_off_finds_its_hung_guard_and_kills_everything_before_its_lease_ends() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.answers = false;
         world.guard_does(Guard::Hangs);
@@ -32,11 +32,11 @@ fn a_node_that_is_cut_off_finds_its_hung_guard_and_kills_everything_before_its_l
 #[test]
 fn a_hung_guard_is_found_before_the_kill_time_with_every_allowed_beat() {
     for beat in [BEAT, LEASE / 8, LEASE / 5, LEASE / 4] {
-        play_with_beat(beat, Guard::Works, async |world| {
+        simulate_with_beat(beat, Guard::Works, async |world| {
             world.grant(FIRST).await;
             world.pass(beat * 2).await;
             let (session, number) = world.next_beat().await;
-            world.tell(LeaderWord::Answer { session, number }).await;
+            world.leader_sends(LeaderWord::Answer { session, number }).await;
             world.answers = false;
             world.pass(Duration::from_millis(1)).await;
             world.guard_does(Guard::Hangs);
@@ -49,7 +49,7 @@ fn a_hung_guard_is_found_before_the_kill_time_with_every_allowed_beat() {
 
 #[test]
 fn a_guard_that_is_slow_with_many_starts_is_waited_for() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1, 2, 3, 4, 5, 6]).await;
         world.guard_does(Guard::Hangs);
         for number in 1..=6 {
@@ -63,8 +63,8 @@ fn a_guard_that_is_slow_with_many_starts_is_waited_for() {
 }
 
 #[test]
-fn a_lease_that_ends_without_the_guards_word_that_it_killed_ends_the_node() {
-    play(Guard::Forgets, async |world| {
+fn a_lease_that_ends_without_a_reported_fence_ends_the_node() {
+    simulate(Guard::Forgets, async |world| {
         world.grant(FIRST).await;
         world.answers = false;
         assert_eq!(world.pass(LEASE + BEAT).await, [], "no session is asked for");
@@ -76,7 +76,7 @@ fn a_lease_that_ends_without_the_guards_word_that_it_killed_ends_the_node() {
 #[test]
 fn a_node_whose_guard_is_lost_names_the_sessions_that_are_over_and_none_where_that_is_not_known() {
     for nothing_left in [true, false] {
-        play(Guard::Works, async |world| {
+        simulate(Guard::Works, async |world| {
             world.grant(FIRST).await;
             world.over(FIRST).await;
             world.pass(LINGER_LIMIT - BEAT).await;
@@ -92,7 +92,7 @@ fn a_node_whose_guard_is_lost_names_the_sessions_that_are_over_and_none_where_th
 
 #[test]
 fn no_session_is_asked_for_while_the_guard_may_not_have_ended_the_last_one() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.pass(BEAT).await;
         world.guard_does(Guard::Hangs);
@@ -106,7 +106,7 @@ fn no_session_is_asked_for_while_the_guard_may_not_have_ended_the_last_one() {
 
 #[test]
 fn a_node_whose_silent_guard_cannot_be_cleaned_up_says_so() {
-    play(Guard::Hangs, async |world| {
+    simulate(Guard::Hangs, async |world| {
         world.grant(FIRST).await;
         assert!(matches!(world.ended().await, Err(RunnerError::NotCleanedUp(_))));
     });

@@ -3,10 +3,10 @@
 use super::*;
 
 #[test]
-fn a_node_that_goes_promises_what_was_assigned_meanwhile_and_then_says_that_it_left() {
-    play(Guard::Works, async |world| {
+fn a_leaving_node_starts_no_newly_assigned_run_and_then_reports_that_it_left() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        world.tell_to_go().await;
+        world.request_shutdown().await;
         // The cluster assigns run 2 before it learns of the shutdown, and withdraws it afterwards.
         world.desire(FIRST, 6, vec![wanted(1), wanted(2)], vec![]).await;
         world.pass(BEAT / 2).await;
@@ -27,9 +27,9 @@ fn a_node_that_goes_promises_what_was_assigned_meanwhile_and_then_says_that_it_l
 
 #[test]
 fn a_node_that_goes_stops_one_child_after_the_other_where_the_cluster_says_so() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1, 2, 3]).await;
-        world.tell_to_go().await;
+        world.request_shutdown().await;
         world.applied(FIRST, 1).await;
         for (count, last) in [3, 2, 1].into_iter().enumerate() {
             let run = (1..last).map(wanted).collect();
@@ -46,11 +46,11 @@ fn a_node_that_goes_stops_one_child_after_the_other_where_the_cluster_says_so() 
 }
 
 #[test]
-fn a_node_that_goes_and_is_not_heard_stops_all_itself_while_its_lease_lasts() {
+fn a_leaving_node_without_answers_stops_all_children_while_its_lease_lasts() {
     for is_answered in [true, false] {
-        play(Guard::Works, async |world| {
+        simulate(Guard::Works, async |world| {
             world.runs(&[1, 2]).await;
-            world.tell_to_go().await;
+            world.request_shutdown().await;
             if !is_answered {
                 // The leader confirms `Leaving`, and then the cluster loses its majority.
                 world.applied(FIRST, 1).await;
@@ -66,9 +66,9 @@ fn a_node_that_goes_and_is_not_heard_stops_all_itself_while_its_lease_lasts() {
 
 #[test]
 fn a_node_whose_time_to_go_is_nearly_up_stops_the_rest_at_once() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1, 2, 3]).await;
-        world.tell_to_go().await;
+        world.request_shutdown().await;
         world.applied(FIRST, 1).await;
         world.desire(FIRST, 6, vec![wanted(1), wanted(2)], vec![3]).await;
         world.pass(LEAVE_LIMIT - STOP_TOGETHER - BEAT * 2).await;
@@ -81,9 +81,9 @@ fn a_node_whose_time_to_go_is_nearly_up_stops_the_rest_at_once() {
 #[test]
 fn a_node_that_goes_does_not_ask_for_another_session_when_its_own_ends_meanwhile() {
     for over in [true, false] {
-        play(Guard::Works, async |world| {
+        simulate(Guard::Works, async |world| {
             world.runs(&[1]).await;
-            world.tell_to_go().await;
+            world.request_shutdown().await;
             world.answers = false;
             if over {
                 world.over(FIRST).await;
@@ -96,9 +96,9 @@ fn a_node_that_goes_does_not_ask_for_another_session_when_its_own_ends_meanwhile
 
 #[test]
 fn a_node_that_goes_kills_what_does_not_stop_in_time() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        world.tell_to_go().await;
+        world.request_shutdown().await;
         world.applied(FIRST, 1).await;
         world.desire(FIRST, 6, vec![], vec![1]).await;
         world.pass(LEAVE_LIMIT - BEAT * 2).await;

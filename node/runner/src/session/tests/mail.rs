@@ -38,21 +38,21 @@ fn with_reply(hand: u64, bytes: usize) -> ChildEvent {
 }
 
 #[test]
-fn hands_are_passed_on_once_also_where_a_new_leader_tells_them_again() {
-    play(Guard::Works, async |world| {
+fn deliveries_are_passed_on_once_even_if_a_new_leader_repeats_them() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for numbers in [&[1, 2][..], &[1, 2, 3], &[2], &[5]] {
-            world.tell(LeaderWord::Hands { session: FIRST, hands: hands(numbers) }).await;
+            world.leader_sends(LeaderWord::Hands { session: FIRST, hands: hands(numbers) }).await;
         }
-        world.tell(LeaderWord::Hands { session: SECOND, hands: hands(&[9]) }).await;
+        world.leader_sends(LeaderWord::Hands { session: SECOND, hands: hands(&[9]) }).await;
         world.pass(BEAT).await;
         assert_eq!(world.orders(), [Order::Hand(vec![1, 2]), Order::Hand(vec![3]), Order::Hand(vec![5])]);
     });
 }
 
 #[test]
-fn a_worker_that_runs_is_told_of_another_mailbox_and_goes_on() {
-    play(Guard::Works, async |world| {
+fn a_running_worker_gets_a_changed_mailbox_without_a_restart() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let mut spec = wanted(1).spec.as_ref().clone();
         spec.mailbox = Some(MailboxSpec::default());
@@ -67,13 +67,13 @@ fn a_worker_that_runs_is_told_of_another_mailbox_and_goes_on() {
 
 #[test]
 fn a_new_session_counts_its_hands_from_one() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
-        world.tell(LeaderWord::Hands { session: FIRST, hands: hands(&[7]) }).await;
+        world.leader_sends(LeaderWord::Hands { session: FIRST, hands: hands(&[7]) }).await;
         world.over(FIRST).await;
         world.happens(gone(FIRST)).await;
         world.grant(SECOND).await;
-        world.tell(LeaderWord::Hands { session: SECOND, hands: hands(&[1]) }).await;
+        world.leader_sends(LeaderWord::Hands { session: SECOND, hands: hands(&[1]) }).await;
         world.pass(BEAT).await;
         let handed: Vec<_> = world.orders().into_iter().filter(|order| matches!(order, Order::Hand(_))).collect();
         assert_eq!(handed, [Order::Hand(vec![7]), Order::Hand(vec![1])]);
@@ -82,7 +82,7 @@ fn a_new_session_counts_its_hands_from_one() {
 
 #[test]
 fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1, 2]).await;
         let readiness = Readiness { starts: true, prefetch: 9 };
         world
@@ -106,14 +106,14 @@ fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
 
 #[test]
 fn effects_become_a_failure_until_the_leader_has_named_rules_that_know_them() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let with_effects = |hand| vec![Settlement { hand, word: Word::DoneWith(Box::default()) }];
         world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(1) }).await;
         let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
         assert!(matches!(&batch[0].word, Word::Failed { error } if error.contains("upgrade")), "{batch:?}");
         world.applied(FIRST, 1).await;
-        world.tell(LeaderWord::Rules(7)).await;
+        world.leader_sends(LeaderWord::Rules(7)).await;
         world.pass(BEAT / 4).await;
         world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(2) }).await;
         assert_eq!(world.observed().await.2, Observation::Settled(with_effects(2)));
@@ -121,8 +121,8 @@ fn effects_become_a_failure_until_the_leader_has_named_rules_that_know_them() {
 }
 
 #[test]
-fn all_that_a_run_settled_is_told_before_its_end() {
-    play(Guard::Works, async |world| {
+fn all_settlements_of_a_run_are_reported_before_its_exit() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.happens(settles(1, &[1])).await;
         world.happens(settles(1, &[2])).await;
@@ -145,7 +145,7 @@ fn all_that_a_run_settled_is_told_before_its_end() {
 
 #[test]
 fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let many: Vec<u64> = (1..=2_500).collect();
         world.happens(settles(1, &many)).await;
@@ -172,8 +172,8 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
 }
 
 #[test]
-fn what_was_settled_under_a_session_that_is_over_is_not_told_under_the_next() {
-    play(Guard::Works, async |world| {
+fn settlements_of_a_session_that_is_over_are_not_reported_under_the_next() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.over(FIRST).await;
         world.pass(BEAT / 2).await;
@@ -192,7 +192,7 @@ fn holds_of(orders: Vec<Order>) -> Vec<bool> {
 
 #[test]
 fn workers_are_held_up_while_too_much_of_what_they_settled_is_not_confirmed() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for hand in 1..=5 {
             world.happens(with_reply(hand, 1 << 20)).await;
@@ -209,8 +209,8 @@ fn workers_are_held_up_while_too_much_of_what_they_settled_is_not_confirmed() {
 }
 
 #[test]
-fn nobody_is_held_up_for_what_a_session_that_is_over_did_not_tell() {
-    play(Guard::Works, async |world| {
+fn workers_are_read_again_when_the_session_with_unconfirmed_results_ends() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for hand in 1..=5 {
             world.happens(with_reply(hand, 1 << 20)).await;
@@ -223,72 +223,72 @@ fn nobody_is_held_up_for_what_a_session_that_is_over_did_not_tell() {
 
 #[test]
 fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_get_the_small_ones() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        assert_eq!(beside(world), BTreeSet::new());
+        assert_eq!(at_follower(world), BTreeSet::new());
         world.happens(settles(1, &[1])).await;
         world.happens(exited(1)).await;
         assert_eq!(numbers(world.pass(BEAT / 4).await), BTreeSet::from([1, 2]));
-        assert_eq!(beside(world), BTreeSet::new());
+        assert_eq!(at_follower(world), BTreeSet::new());
         assert_eq!(numbers(world.pass(BEAT * 3).await), BTreeSet::from([1, 2]), "again, since nothing is confirmed");
-        assert_eq!(beside(world), BTreeSet::new());
+        assert_eq!(at_follower(world), BTreeSet::new());
         world.answers = false;
         world.pass(BEAT * 6).await;
-        assert_eq!(beside(world), BTreeSet::from([2]), "the exit");
+        assert_eq!(at_follower(world), BTreeSet::from([2]), "the exit");
         let connected = Heard::Message("n8".parse().unwrap(), LeaderWord::Answer { session: FIRST, number: 1 });
-        world.heard.send(connected).await.unwrap();
+        world.from_voters.send(connected).await.unwrap();
         world.pass(BEAT / 4).await;
-        assert_eq!(beside(world), BTreeSet::from([1, 2]), "the next leader is told all at its first word");
+        assert_eq!(at_follower(world), BTreeSet::from([1, 2]), "the next leader is told all at its first word");
     });
 }
 
 #[test]
 fn a_leader_that_answers_late_remains_the_only_voter_that_gets_beats() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let number = |message| if let RunnerWord::Beat { number, .. } = message { Some(number) } else { None };
         tokio::time::sleep(BEAT * 3 + BEAT / 2).await;
-        beside(world);
+        at_follower(world);
         for _ in 0..10 {
             let oldest = std::iter::from_fn(|| world.messages.try_recv().ok()).find_map(number).unwrap();
-            world.tell(LeaderWord::Answer { session: FIRST, number: oldest }).await;
+            world.leader_sends(LeaderWord::Answer { session: FIRST, number: oldest }).await;
             tokio::time::sleep(BEAT).await;
         }
-        assert_eq!(std::iter::from_fn(|| world.beside.try_recv().ok()).find_map(number), None);
+        assert_eq!(std::iter::from_fn(|| world.at_follower.try_recv().ok()).find_map(number), None);
     });
 }
 
 #[test]
-fn all_voters_hear_at_once_what_happens_while_the_leader_is_silent() {
-    play(Guard::Works, async |world| {
+fn all_voters_get_observations_at_once_while_the_leader_is_silent() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.answers = false;
         world.pass(BEAT * 3).await;
-        beside(world);
+        at_follower(world);
         world.happens(exited(1)).await;
         world.pass(BEAT / 100).await;
-        assert_eq!(beside(world), BTreeSet::from([1]));
+        assert_eq!(at_follower(world), BTreeSet::from([1]));
     });
 }
 
 #[test]
-fn what_a_leader_of_before_tells_late_does_not_make_it_the_leader_again() {
-    play(Guard::Works, async |world| {
+fn a_late_confirmation_from_a_former_leader_does_not_make_it_the_leader_again() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let answer = LeaderWord::Answer { session: FIRST, number: 1 };
-        world.heard.send(Heard::Message("n8".parse().unwrap(), answer)).await.unwrap();
+        world.from_voters.send(Heard::Message("n8".parse().unwrap(), answer)).await.unwrap();
         world.applied(FIRST, 0).await;
         world.pass(BEAT / 100).await;
-        beside(world);
+        at_follower(world);
         world.happens(exited(1)).await;
         world.pass(BEAT / 100).await;
-        assert_eq!(beside(world), BTreeSet::from([1]));
+        assert_eq!(at_follower(world), BTreeSet::from([1]));
     });
 }
 
 /// The numbers of the observations that the follower has received since the last call.
-fn beside(world: &mut World) -> BTreeSet<u64> {
-    numbers(std::iter::from_fn(|| world.beside.try_recv().ok()))
+fn at_follower(world: &mut World) -> BTreeSet<u64> {
+    numbers(std::iter::from_fn(|| world.at_follower.try_recv().ok()))
 }
 
 fn numbers(messages: impl IntoIterator<Item = RunnerWord>) -> BTreeSet<u64> {
@@ -297,15 +297,15 @@ fn numbers(messages: impl IntoIterator<Item = RunnerWord>) -> BTreeSet<u64> {
 }
 
 #[test]
-fn what_still_waits_for_a_voter_is_not_said_again_behind_it() {
-    play(Guard::Works, async |world| {
+fn an_observation_that_is_still_queued_for_a_voter_is_not_repeated() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.happens(settles(1, &[1])).await;
         tokio::time::sleep(BEAT * 5).await;
-        let mut said = 0;
+        let mut sent = 0;
         while let Ok(message) = world.messages.try_recv() {
-            said += usize::from(matches!(message, RunnerWord::Observe { .. }));
+            sent += usize::from(matches!(message, RunnerWord::Observe { .. }));
         }
-        assert_eq!(said, 1, "nothing was taken from its queue meanwhile");
+        assert_eq!(sent, 1, "nothing was taken from its queue meanwhile");
     });
 }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.pass(BEAT * 3).await;
         world.happens(ChildEvent::Guard(FromGuard::Fenced { session: FIRST })).await;
@@ -21,8 +21,8 @@ fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
 }
 
 #[test]
-fn nothing_is_done_or_said_under_a_session_after_its_lease() {
-    play(Guard::Works, async |world| {
+fn nothing_is_started_or_reported_under_a_session_after_its_lease() {
+    simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
         world.answers = false;
@@ -39,7 +39,7 @@ fn nothing_is_done_or_said_under_a_session_after_its_lease() {
 
 #[test]
 fn a_new_session_is_asked_for_without_proof_where_the_old_ones_processes_do_not_go() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.over(FIRST).await;
         assert_eq!(world.pass(LINGER_LIMIT - BEAT).await, []);
@@ -49,7 +49,7 @@ fn a_new_session_is_asked_for_without_proof_where_the_old_ones_processes_do_not_
 
 #[test]
 fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         let request = world.asked().await;
         world.pass(LEASE * 3).await;
         world.answers = false;
@@ -65,7 +65,7 @@ fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
 
 #[test]
 fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never_is() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let asked = world.pass(LEASE * 3).await;
         let is_newer = |message: &RunnerWord| matches!(message, RunnerWord::Ask(later) if later.nonce != first.nonce);
@@ -92,7 +92,7 @@ fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never
 
 #[test]
 fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
-    play(Guard::Works, async |world| {
+    simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let newer = |message| {
             if let RunnerWord::Ask(later) = message { (later.nonce != first.nonce).then_some(later) } else { None }
@@ -113,8 +113,8 @@ fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
 }
 
 #[test]
-fn an_observation_is_said_again_until_it_is_applied() {
-    play(Guard::Works, async |world| {
+fn an_observation_is_repeated_until_it_is_applied() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.happens(exited(1)).await;
         for _ in 0..3 {
@@ -127,18 +127,18 @@ fn an_observation_is_said_again_until_it_is_applied() {
 }
 
 #[test]
-fn the_other_voters_hear_of_few_beats_until_the_leader_falls_silent() {
-    play(Guard::Works, async |world| {
+fn the_other_voters_get_few_beats_until_the_leader_falls_silent() {
+    simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let mut pass = async |beats: u32| {
-            while world.beside.try_recv().is_ok() {}
+            while world.at_follower.try_recv().is_ok() {}
             world.pass(BEAT * beats).await;
-            let mut heard = 0;
-            while let Ok(message) = world.beside.try_recv() {
-                heard += u32::from(matches!(message, RunnerWord::Beat { .. }));
+            let mut received = 0;
+            while let Ok(message) = world.at_follower.try_recv() {
+                received += u32::from(matches!(message, RunnerWord::Beat { .. }));
             }
             world.answers = false;
-            heard
+            received
         };
         assert_eq!(pass(50).await, 2);
         assert!(pass(8).await >= 5, "another one may lead");
@@ -146,8 +146,8 @@ fn the_other_voters_hear_of_few_beats_until_the_leader_falls_silent() {
 }
 
 #[test]
-fn that_a_child_runs_again_after_its_delay_is_told_with_what_happens_next_or_after_a_quarter_of_that_delay() {
-    play(Guard::Works, async |world| {
+fn a_restart_is_reported_with_the_next_observation_or_after_a_quarter_of_its_delay() {
+    simulate(Guard::Works, async |world| {
         const DELAY: Duration = BEAT;
         world.grant(FIRST).await;
         for (number, index) in [(1, 5), (2, 6)] {

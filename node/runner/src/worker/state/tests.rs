@@ -26,7 +26,7 @@ fn silent() -> Scene {
 /// A worker that has sent this first line, and holds these deliveries.
 fn ready(line: &str, deliveries: &[u64]) -> Scene {
     let mut scene = silent();
-    assert!(scene.say(line).ready.is_some());
+    assert!(scene.send(line).ready.is_some());
     scene.hand(deliveries);
     scene
 }
@@ -58,19 +58,19 @@ impl Scene {
         self.state.deliver(numbers.iter().copied().map(hand).collect(), self.now);
     }
 
-    fn hear(&mut self, line: Line<'_>) -> Outputs {
+    fn handle_line(&mut self, line: Line<'_>) -> Outputs {
         let mut outputs = Outputs::default();
-        self.state.hear(line, self.now, &mut outputs);
+        self.state.handle_line(line, self.now, &mut outputs);
         outputs
     }
 
-    fn say(&mut self, line: &str) -> Outputs {
-        self.hear(Line::Whole(line.as_bytes()))
+    fn send(&mut self, line: &str) -> Outputs {
+        self.handle_line(Line::Whole(line.as_bytes()))
     }
 
     /// Sends a line of the type `kind` about one message.
-    fn of(&mut self, word: &str, number: u64) -> Outputs {
-        self.say(&format!(r#"{{"type":"{word}","id":"m{number}"}}"#))
+    fn of(&mut self, kind: &str, number: u64) -> Outputs {
+        self.send(&format!(r#"{{"type":"{kind}","id":"m{number}"}}"#))
     }
 
     /// Writes all waiting lines to the worker, and returns a summary of each.
@@ -92,13 +92,13 @@ impl Scene {
     fn after(&mut self, time: Duration) -> Option<KillReason> {
         self.now += time;
         let mut outputs = Outputs::default();
-        self.state.judge(self.now, &mut outputs);
+        self.state.check_timeouts(self.now, &mut outputs);
         outputs.verdict
     }
 }
 
 #[test]
-fn a_worker_that_says_what_it_starts_gets_all_and_is_accused_of_what_it_started() {
+fn a_worker_that_reports_its_starts_gets_all_messages_and_only_started_ones_are_suspected() {
     let mut scene = starting(&[1, 2, 3, 4]);
     assert_eq!(scene.lines(), ["m1", "m2", "m3", "m4"]);
     scene.of("started", 2);
@@ -129,7 +129,7 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
     let back = |scene: &mut Scene| {
         scene.now = scene.state.deadline().unwrap();
         let mut outputs = Outputs::default();
-        scene.state.judge(scene.now, &mut outputs);
+        scene.state.check_timeouts(scene.now, &mut outputs);
         assert_eq!(outputs.verdict, None);
         outputs.settlements
     };
@@ -165,25 +165,25 @@ fn what_was_not_wholly_written_when_the_worker_closed_is_not_started() {
 }
 
 #[test]
-fn readiness_is_what_the_worker_asks_for_and_is_said_once_and_first() {
+fn the_ready_line_must_come_once_and_first_and_sets_the_readiness() {
     for (line, starts, prefetch) in [
         (r#"{"type":"ready","starts":true}"#, true, u32::MAX),
         (r#"{"type":"ready","starts":true,"prefetch":100}"#, true, 100),
         (r#"{"type":"ready","starts":true,"prefetch":3}"#, true, 3),
         (r#"{"type":"ready","prefetch":3}"#, false, 1),
     ] {
-        assert_eq!(silent().say(line).ready, Some(Readiness { starts, prefetch }), "{line}");
+        assert_eq!(silent().send(line).ready, Some(Readiness { starts, prefetch }), "{line}");
     }
     let mut scene = silent();
     scene.of("started", 1);
     assert_eq!(scene.lines(), [r#"error: the first line must be "ready""#]);
-    scene.say(r#"{"type":"ready"}"#);
-    assert_eq!(scene.say(r#"{"type":"ready"}"#), Outputs::default());
+    scene.send(r#"{"type":"ready"}"#);
+    assert_eq!(scene.send(r#"{"type":"ready"}"#), Outputs::default());
     assert_eq!(scene.lines(), [r#"error: "ready" was said already"#]);
 }
 
 #[test]
-fn settlements_come_out_in_order_with_what_was_said() {
+fn settlements_come_out_in_order_with_their_outcomes() {
     let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
     let mut outputs = Outputs::default();
@@ -195,18 +195,18 @@ fn settlements_come_out_in_order_with_what_was_said() {
         r#"{"type":"failed","id":"m5","error":"never","retry":false}"#.to_owned(),
         r#"{"type":"returned","id":"m6"}"#.to_owned(),
     ] {
-        scene.state.hear(Line::Whole(line.as_bytes()), scene.now, &mut outputs);
+        scene.state.handle_line(Line::Whole(line.as_bytes()), scene.now, &mut outputs);
     }
-    let word = |hand, word| Settlement { hand, word };
+    let settlement = |hand, word| Settlement { hand, word };
     assert_eq!(
         outputs.settlements,
         [
-            word(4, Word::Done { reply: Some("yes".into()) }),
+            settlement(4, Word::Done { reply: Some("yes".into()) }),
             done(1),
             done(2),
-            word(3, Word::Failed { error: "é".repeat(MAX_FAILURE / 2) }),
-            word(5, Word::Rejected { error: "never".into() }),
-            word(6, Word::Returned),
+            settlement(3, Word::Failed { error: "é".repeat(MAX_FAILURE / 2) }),
+            settlement(5, Word::Rejected { error: "never".into() }),
+            settlement(6, Word::Returned),
         ]
     );
     assert_eq!((scene.lines(), scene.state.remains()), (vec![], Remains::default()));
@@ -220,9 +220,9 @@ fn a_reply_that_nobody_waits_for_goes_no_further() {
     scene.lines();
     let of = |number: u64| format!(r#"{{"type":"done","id":"m{number}","reply":"yes"}}"#);
     let yes = Settlement { hand: 1, word: Word::Done { reply: Some("yes".into()) } };
-    assert_eq!(scene.say(&of(2)).settlements, [done(2)]);
-    assert_eq!(scene.say(&of(1)).settlements, [yes]);
-    assert_eq!(scene.say(&of(3)).settlements, [done(3)]);
+    assert_eq!(scene.send(&of(2)).settlements, [done(2)]);
+    assert_eq!(scene.send(&of(1)).settlements, [yes]);
+    assert_eq!(scene.send(&of(3)).settlements, [done(3)]);
 }
 
 #[test]
@@ -249,31 +249,31 @@ fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_a
     };
     scene.state.deliver((1..=4).map(keyed).collect(), scene.now);
     scene.lines();
-    let mut word = |line: &str| scene.say(line).settlements.remove(0).word;
+    let mut outcome = |line: &str| scene.send(line).settlements.remove(0).word;
     for (id, reply) in [("m1", Some(Payload::from("yes"))), ("m4", None)] {
-        let said = word(&format!(r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#));
-        let Word::DoneWith(effects) = said else { panic!("{said:?}") };
+        let sent = outcome(&format!(r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#));
+        let Word::DoneWith(effects) = sent else { panic!("{sent:?}") };
         assert_eq!((&effects.reply, &effects.state), (&reply, &StateChange::Delete));
     }
-    let large = word(&format!(r#"{{"type":"done","id":"m2","state":"{}"}}"#, "x".repeat(MAX_STATE + 1)));
+    let large = outcome(&format!(r#"{{"type":"done","id":"m2","state":"{}"}}"#, "x".repeat(MAX_STATE + 1)));
     assert!(matches!(large, Word::Rejected { error } if error.contains("the new state has")));
     let later = Word::RetryAfter { error: "busy".into(), after: LIMIT };
-    assert_eq!(word(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#), later);
+    assert_eq!(outcome(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#), later);
 }
 
 #[test]
 fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_key() {
     let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
-    let mut word = |number: u64, fields: &str| {
-        scene.say(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#)).settlements.remove(0).word
+    let mut outcome = |number: u64, fields: &str| {
+        scene.send(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#)).settlements.remove(0).word
     };
     let own = [r#""state":"finished""#, r#""state":{"step":3}"#, r#""send":true"#, r#""send":[{"mail":"a"},["b"]]"#];
     for (number, fields) in (1..).zip(own) {
-        assert_eq!(word(number, fields), Word::Done { reply: None }, "{fields}");
+        assert_eq!(outcome(number, fields), Word::Done { reply: None }, "{fields}");
     }
-    assert!(matches!(word(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
-    assert!(matches!(word(6, r#""send":[{"to":"/t/m"},null]"#), Word::Rejected { .. }));
+    assert!(matches!(outcome(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
+    assert!(matches!(outcome(6, r#""send":[{"to":"/t/m"},null]"#), Word::Rejected { .. }));
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn it_is_idle_from_when_it_had_nothing_more_to_do_and_not_while_it_holds_nothing
 }
 
 #[test]
-fn one_that_is_not_ready_in_time_is_told_of_where_that_makes_its_run_ready() {
+fn a_worker_that_is_not_ready_in_time_is_killed_if_its_run_waits_for_that() {
     let mut scene = silent();
     assert_eq!(scene.state.deadline(), Some(scene.now + READY_WITHIN));
     assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
@@ -379,15 +379,15 @@ fn one_that_is_not_ready_in_time_is_told_of_where_that_makes_its_run_ready() {
 }
 
 #[test]
-fn one_that_closed_its_socket_and_lives_on_is_told_of_and_what_it_started_is_blamed() {
+fn a_worker_that_closes_its_socket_and_lives_on_is_killed_and_its_started_messages_are_blamed() {
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("started", 1);
     scene.state.closed(scene.now);
     scene.hand(&[3]);
     assert_eq!(scene.lines(), [""; 0]);
-    assert_eq!(scene.after(CLOSED_PATIENCE / 2), None, "its death may be on its way");
-    assert_eq!(scene.after(CLOSED_PATIENCE / 2), Some(KillReason::Closed));
+    assert_eq!(scene.after(CLOSED_TIMEOUT / 2), None, "its death may be on its way");
+    assert_eq!(scene.after(CLOSED_TIMEOUT / 2), Some(KillReason::Closed));
     assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
 }
 
@@ -396,13 +396,13 @@ fn nonsense_is_answered_and_changes_nothing() {
     let mut scene = starting(&[1]);
     scene.lines();
     let (invalid, not_held) = ("error: this is no JSON object", r#"error: "m9" is not held by this worker"#);
-    assert_eq!((scene.say("hello"), scene.lines()), (Outputs::default(), vec![invalid.to_owned()]));
+    assert_eq!((scene.send("hello"), scene.lines()), (Outputs::default(), vec![invalid.to_owned()]));
     assert_eq!((scene.of("done", 9), scene.lines()), (Outputs::default(), vec![not_held.to_owned()]));
     assert_eq!(scene.of("progress", 1), Outputs::default());
     assert_eq!(scene.lines(), [r#"error: "m1" was not started"#]);
-    scene.hear(Line::TooLong);
+    scene.handle_line(Line::TooLong);
     assert!(scene.lines()[0].contains("a line of more than"));
-    let outputs = scene.say(r#"{"type":"done","ids":["m9","m1","m8"]}"#);
+    let outputs = scene.send(r#"{"type":"done","ids":["m9","m1","m8"]}"#);
     assert_eq!(outputs.settlements, [done(1)], "those that it holds are settled");
     assert_eq!(scene.lines(), [not_held]);
     assert_eq!(scene.of("done", 1), Outputs::default(), "settled already");
@@ -434,7 +434,7 @@ fn a_reply_that_is_too_large_leaves_the_message_held() {
     let mut scene = starting(&[1]);
     scene.lines();
     let line = format!(r#"{{"type":"done","id":"m1","reply":"{}"}}"#, "x".repeat(MAX_PAYLOAD + 1));
-    assert_eq!(scene.say(&line), Outputs::default());
+    assert_eq!(scene.send(&line), Outputs::default());
     assert!(scene.lines()[0].contains("expected at most"));
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
 }
@@ -445,30 +445,30 @@ fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
     scene.lines();
     scene.of("started", 1);
     for _ in 1..NONSENSE_IN_A_ROW {
-        assert_eq!(scene.say("hello"), Outputs::default());
+        assert_eq!(scene.send("hello"), Outputs::default());
     }
-    let verdict = scene.say("hello").verdict;
+    let verdict = scene.send("hello").verdict;
     assert_eq!(verdict, Some(KillReason::InvalidLines("this is no JSON object".into())));
     assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![], unstarted: vec![], refused: None });
     for _ in 0..100_000 {
-        assert_eq!(scene.say("hello"), Outputs::default(), "said once");
+        assert_eq!(scene.send("hello"), Outputs::default(), "said once");
     }
     assert_eq!(scene.lines().len(), NONSENSE_IN_A_ROW as usize, "who does not read is not answered for ever");
 }
 
 #[test]
-fn nonsense_between_good_words_adds_up() {
+fn invalid_lines_between_valid_ones_add_up() {
     let mut scene = starting(&[1]);
     scene.lines();
     for count in 1..=NONSENSE_IN_A_RUN {
         scene.of("started", 1);
-        let is_too_much = scene.say("{}").verdict.is_some();
+        let is_too_much = scene.send("{}").verdict.is_some();
         assert_eq!(is_too_much, count == NONSENSE_IN_A_RUN, "{count}");
     }
 }
 
 #[test]
-fn one_that_is_stopped_is_told_once_gets_nothing_more_and_is_not_judged() {
+fn a_stopping_worker_gets_one_stop_line_no_further_messages_and_no_timeouts() {
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("started", 1);
@@ -477,7 +477,7 @@ fn one_that_is_stopped_is_told_once_gets_nothing_more_and_is_not_judged() {
     scene.hand(&[3]);
     assert_eq!(scene.lines(), ["stop"]);
     for _ in 0..=NONSENSE_IN_A_RUN {
-        scene.say("hello");
+        scene.send("hello");
     }
     scene.state.closed(scene.now);
     assert_eq!(scene.after(LIMIT * 9), None);
@@ -561,8 +561,8 @@ fn further_lines_about_a_settled_message_are_ignored() {
 #[test]
 fn the_last_refused_line_is_evidence() {
     let mut scene = silent();
-    scene.say("first");
-    scene.say("I am\x1b ready");
+    scene.send("first");
+    scene.send("I am\x1b ready");
     assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
     let refused = scene.state.remains().refused.unwrap();
     assert!(refused.starts_with("the node refused the line `I am\u{fffd} ready`: "), "{refused}");
@@ -572,7 +572,7 @@ fn the_last_refused_line_is_evidence() {
 fn in_pool(more: &str) -> Scene {
     let mut scene = silent();
     scene.state.change(WorkerLimits { is_in_pool: true, ..LIMITS });
-    scene.say(&format!(r#"{{"type":"ready","starts":true{more}}}"#));
+    scene.send(&format!(r#"{{"type":"ready","starts":true{more}}}"#));
     scene.hand(&(1..=10).collect::<Vec<_>>());
     scene
 }
@@ -581,7 +581,7 @@ fn in_pool(more: &str) -> Scene {
 fn at_deadline(scene: &mut Scene) -> (Option<u32>, usize) {
     scene.now = scene.state.deadline().unwrap();
     let mut outputs = Outputs::default();
-    scene.state.judge(scene.now, &mut outputs);
+    scene.state.check_timeouts(scene.now, &mut outputs);
     assert_eq!(outputs.verdict, None);
     (outputs.ready.map(|ready| ready.prefetch), outputs.settlements.len())
 }

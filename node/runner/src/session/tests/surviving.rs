@@ -4,9 +4,9 @@ use super::*;
 
 impl World {
     /// Starts a surviving run and an ordinary one under [`FIRST`], and lets the lease end.
-    async fn keep_one(&mut self) {
+    async fn survive_one_session(&mut self) {
         self.grant(FIRST).await;
-        self.desire(FIRST, 5, vec![kept(1), wanted(2)], vec![]).await;
+        self.desire(FIRST, 5, vec![surviving(1), wanted(2)], vec![]).await;
         let begun = Observation::Kept { sessions: vec![], runs: vec![] };
         assert_eq!(self.observed().await, (FIRST, 1, begun));
         self.pass(BEAT / 2).await;
@@ -21,9 +21,9 @@ impl World {
 }
 
 #[test]
-fn what_is_kept_goes_on_under_the_next_session_once_nothing_else_of_the_old_one_is_left() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(started(1)).await;
         world.answers = true;
         world.pass(LINGER_LIMIT).await;
@@ -32,15 +32,15 @@ fn what_is_kept_goes_on_under_the_next_session_once_nothing_else_of_the_old_one_
         assert_eq!(world.pass(BEAT * 2).await, [], "run 2 may be there still");
         world.happens(exited(2)).await;
         world.happens(gone(FIRST)).await;
-        let told = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
-        assert_eq!(world.observed().await, (SECOND, 1, told));
-        let told = Observation::Started { path: path(), incarnation: Incarnation(1), pid: 9, is_ready: false };
-        assert_eq!(world.observed().await, (SECOND, 2, told), "what happened meanwhile is told after it");
+        let expected = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
+        assert_eq!(world.observed().await, (SECOND, 1, expected));
+        let expected = Observation::Started { path: path(), incarnation: Incarnation(1), pid: 9, is_ready: false };
+        assert_eq!(world.observed().await, (SECOND, 2, expected), "what happened meanwhile is told after it");
         // No desired state names the run until the cluster has applied the adoption. The runner must neither stop nor
         // start it meanwhile.
         world.desire(SECOND, 8, vec![], vec![]).await;
         world.pass(BEAT / 2).await;
-        world.desire(SECOND, 9, vec![kept(1)], vec![]).await;
+        world.desire(SECOND, 9, vec![surviving(1)], vec![]).await;
         world.applied(SECOND, 2).await;
         assert_eq!(world.pass(LEASE).await, []);
         assert_eq!(world.orders(), []);
@@ -51,9 +51,9 @@ fn what_is_kept_goes_on_under_the_next_session_once_nothing_else_of_the_old_one_
 }
 
 #[test]
-fn what_is_kept_and_not_wanted_any_more_is_stopped_once_the_cluster_knows_of_it() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn an_unwanted_surviving_run_is_stopped_once_the_cluster_has_applied_its_adoption() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(gone(FIRST)).await;
         world.answers = true;
         world.grant(SECOND).await;
@@ -68,22 +68,22 @@ fn what_is_kept_and_not_wanted_any_more_is_stopped_once_the_cluster_knows_of_it(
 }
 
 #[test]
-fn what_is_kept_and_ends_while_no_session_is_held_is_reported_under_the_next() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn the_exit_of_a_surviving_run_between_two_sessions_is_reported_under_the_next() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(gone(FIRST)).await;
         world.happens(exited(1)).await;
         world.answers = true;
         world.pass(BEAT).await;
         world.grant(SECOND).await;
-        let told = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
-        assert_eq!(world.observed().await, (SECOND, 1, told));
+        let expected = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
+        assert_eq!(world.observed().await, (SECOND, 1, expected));
         let (session, number, observation) = world.observed().await;
         assert!(matches!(observation, Observation::Exited { .. }), "{observation:?}");
         assert_eq!((session, number), (SECOND, 2));
         // After the adoption and before the exit is applied, the cluster counts the run as running. The runner must not
         // start it again.
-        world.desire(SECOND, 9, vec![kept(1)], vec![]).await;
+        world.desire(SECOND, 9, vec![surviving(1)], vec![]).await;
         world.applied(SECOND, 1).await;
         world.pass(BEAT).await;
         assert_eq!(world.orders(), []);
@@ -91,9 +91,9 @@ fn what_is_kept_and_ends_while_no_session_is_held_is_reported_under_the_next() {
 }
 
 #[test]
-fn what_is_kept_is_named_with_every_session_it_may_count_under() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn an_adoption_names_every_session_that_the_run_may_belong_to() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(gone(FIRST)).await;
         world.answers = true;
         world.grant(SECOND).await;
@@ -115,9 +115,9 @@ fn what_is_kept_is_named_with_every_session_it_may_count_under() {
 }
 
 #[test]
-fn a_node_that_is_told_to_go_while_it_holds_no_session_stops_what_is_kept_with_its_grace() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn a_shutdown_without_a_session_stops_surviving_runs_with_their_grace_period() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(gone(FIRST)).await;
         world.pass(BEAT).await;
         world.stop.cancel();
@@ -129,9 +129,9 @@ fn a_node_that_is_told_to_go_while_it_holds_no_session_stops_what_is_kept_with_i
 }
 
 #[test]
-fn a_node_that_goes_begins_no_session_that_is_granted_while_what_is_kept_stops() {
-    play(Guard::Works, async |world| {
-        world.keep_one().await;
+fn a_leaving_node_declines_a_session_that_is_granted_while_its_surviving_runs_stop() {
+    simulate(Guard::Works, async |world| {
+        world.survive_one_session().await;
         world.happens(gone(FIRST)).await;
         world.answers = true;
         let request = world.asked().await;
