@@ -79,7 +79,8 @@ pub fn left_over(mark: &str) -> Option<RunCgroup> {
 }
 
 fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
-    let (leaf, runs) = (top.join(LEAF), runs_folder(top, mark));
+    let leaf = top.join(LEAF);
+    let runs = runs_folder(top, mark);
     fs::create_dir_all(&leaf)?;
     for tries_left in (0..MOVE_TRIES).rev() {
         for pid in members(top) {

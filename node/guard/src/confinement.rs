@@ -138,7 +138,8 @@ impl RunAccount {
     /// Makes this user the owner of the run's folder, pipes and worker socket. Returns the child's folder.
     fn take_over(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<(OwnedFd, PathBuf)> {
         let Confinement { work, own_folder, worker_socket, .. } = order.confinement.as_ref();
-        let (work, uid) = (Path::new(OsStr::from_bytes(work)), Some(self.uid.as_raw()));
+        let work = Path::new(OsStr::from_bytes(work));
+        let uid = Some(self.uid.as_raw());
         // Only the owner of a pipe can open it again as /dev/stdout. Some sandboxes do not allow the change.
         output.iter().for_each(|pipe| _ = fchown(pipe, uid, None));
         let folder = ownership::open_own_folder(work, own_folder)?;

@@ -198,7 +198,8 @@ impl PreparedProgram {
         }
         let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
         let error = io::Error::from_raw_os_error(errno);
-        let (name, hint) = (quoted_if_needed(&self.name), shell_hint(&self.name));
+        let name = quoted_if_needed(&self.name);
+        let hint = shell_hint(&self.name);
         Some(if *step == ExecStep::Folder as u8 {
             format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
         } else if *step == ExecStep::Isolation as u8 {

@@ -120,7 +120,8 @@ impl Launcher {
     }
 
     fn reap(&mut self) -> bool {
-        let (main, ended) = (self.main, &mut self.ended);
+        let main = self.main;
+        let ended = &mut self.ended;
         tree::reap(|pid, status| {
             if pid == main {
                 *ended = Some(status);

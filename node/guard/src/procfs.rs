@@ -1,8 +1,7 @@
 //! Reads information about processes from `/proc`.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use rustix::process::Pid;
 
@@ -35,11 +34,15 @@ impl Stat {
         // The name is in parentheses and may contain any character.
         let (name, fields) = text.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
-        let (state, parent, threads, started) = (*fields.first()?, fields.get(1)?, *fields.get(17)?, fields.get(19)?);
+        let state = *fields.first()?;
+        let parent = fields.get(1)?;
+        let threads = *fields.get(17)?;
+        let started = fields.get(19)?;
         // A process whose first thread has ended looks like a zombie, although its other threads still run.
         let is_dead = matches!(state, "Z" | "X") && matches!(threads, "0" | "1");
         let number = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-        let (cpu_ticks, pages) = ((11..=14).map(number).sum(), number(21));
+        let cpu_ticks = (11..=14).map(number).sum();
+        let pages = number(21);
         Some(Self {
             pid,
             name: name.to_owned(),

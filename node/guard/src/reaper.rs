@@ -180,7 +180,8 @@ impl<'a> Reaper<'a> {
         while self.status.is_none() && !self.killed {
             any_left = self.step();
         }
-        let (main_ended, killed) = (self.status.is_some(), self.killed);
+        let main_ended = self.status.is_some();
+        let killed = self.killed;
         if any_left && !killed && self.begin_grace() {
             // A background job of a shell ignores SIGINT and SIGQUIT. It must not delay a stop forever.
             if self.stop_signal.is_some() {

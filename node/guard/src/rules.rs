@@ -286,7 +286,8 @@ impl GuardRules {
     fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
         let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
         let after = limit.after.max(self.lease_and_min_limit.unwrap_or_default().1);
-        (known.session, known.limit) = (id, Some(StopLimit { after, ..limit }));
+        known.session = id;
+        known.limit = Some(StopLimit { after, ..limit });
         session.limited.insert((after, run));
     }
 

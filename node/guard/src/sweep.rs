@@ -74,7 +74,8 @@ pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
 /// before, because those may have lost their marked parent since.
 fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     let own = rustix::process::getpid();
-    let (mut found, mut others) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut others = Vec::new();
     for process in procfs::living()?.into_iter().filter(|process| process.pid != own) {
         let is_ours = known.contains(&(process.pid, process.started)) || is_marked(process.pid, mark)?;
         if is_ours { found.push(process) } else { others.push(process) }
@@ -129,7 +130,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let mark = mark(data.path()).unwrap();
         let spawn = |mark: &str| Command::new("sleep").arg("60").env(MARK_VARIABLE, mark).spawn().unwrap();
-        let (mut ours, mut other) = (spawn(&mark), spawn("another"));
+        let mut ours = spawn(&mark);
+        let mut other = spawn("another");
         // Until the exec, the process has its parent's environment.
         let began = Instant::now();
         while find_marked(&mark).unwrap().is_empty() && began.elapsed() < SWEEP_LIMIT {

@@ -99,8 +99,10 @@ mod tests {
     #[test]
     fn a_child_that_proc_hides_does_not_count_as_gone() {
         let mut child = Command::new("true").spawn().unwrap();
-        let (own, pid) = (rustix::process::getpid(), Pid::from_child(&child));
-        let (hidden, shown) = (children_among(vec![own]), children_among(vec![Pid::INIT, own, pid]));
+        let own = rustix::process::getpid();
+        let pid = Pid::from_child(&child);
+        let hidden = children_among(vec![own]);
+        let shown = children_among(vec![Pid::INIT, own, pid]);
         child.wait().unwrap();
         assert_eq!((hidden.pids, hidden.is_complete), (vec![], false));
         assert_eq!((shown.pids, shown.is_complete), (vec![pid], true));

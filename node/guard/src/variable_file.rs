@@ -6,7 +6,8 @@
 pub(crate) fn parse(content: &[u8]) -> Result<Vec<(String, String)>, String> {
     let text = str::from_utf8(content).map_err(|_| "it is not UTF-8 text")?;
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let (mut rest, mut variables) = (text.trim_start(), Vec::new());
+    let mut rest = text.trim_start();
+    let mut variables = Vec::new();
     while !rest.is_empty() {
         let number = || text[..text.len() - rest.len()].matches('\n').count() + 1;
         let (variable, after) = entry(rest).map_err(|why| format!("line {} {why}", number()))?;
@@ -47,7 +48,8 @@ fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
 
 /// Returns the value up to its closing quote, and the text after that line. Escapes work only in double quotes.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         match chars.next().ok_or("begins a quoted value that never ends")? {
             c if c == quote => break,

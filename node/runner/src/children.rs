@@ -172,7 +172,8 @@ impl ChildProcesses {
         let (orders, received_orders) = mpsc::unbounded_channel();
         let (renewals, received_renewals) = mpsc::unbounded_channel();
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
-        let (board, machine) = (options.board.clone(), options.machine.clone());
+        let board = options.board.clone();
+        let machine = options.machine.clone();
         let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
         Ok((Self { orders, renewals, board, machine }, received_events))

@@ -211,7 +211,8 @@ impl NodeFiles {
         if let Some(folder) = here().await {
             return Ok(folder);
         }
-        let (content, cache) = (self.fetch(file).await?, self.cache.clone());
+        let content = self.fetch(file).await?;
+        let cache = self.cache.clone();
         DiskThreads::Bulk.run(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
     }
 
@@ -221,7 +222,8 @@ impl NodeFiles {
         step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         let lock = &self.installing[crc32c::crc32c(child.as_bytes()) as usize % INSTALLS_AT_ONCE];
-        let (turn, folder) = (lock.clone().lock_owned().await, ChildFolder::new(&self.data, child));
+        let turn = lock.clone().lock_owned().await;
+        let folder = ChildFolder::new(&self.data, child);
         on_own_thread(move || {
             let _turn = turn; // The step continues even if its run is cancelled.
             step(folder)
@@ -231,7 +233,8 @@ impl NodeFiles {
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn read_stored(&self, file: Checksum) -> Option<Bytes> {
-        let (stored, mut content) = (self.stored.clone(), Vec::new());
+        let stored = self.stored.clone();
+        let mut content = Vec::new();
         let read = DiskThreads::Read.run(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
         read.inspect_err(|_| self.changed.notify_one()).ok()
     }
@@ -239,8 +242,8 @@ impl NodeFiles {
     /// Reads a file from the first voter that reports having it, so a dead voter causes no delay.
     pub async fn read_elsewhere(&self, file: Checksum) -> Option<Bytes> {
         let (own, peers, directory) = self.others.as_ref()?;
-        let (has, get) =
-            (&PeerCall::Files(PeerFileCall::Has([file].into())), &PeerCall::Files(PeerFileCall::Get(file)));
+        let has = &PeerCall::Files(PeerFileCall::Has([file].into()));
+        let get = &PeerCall::Files(PeerFileCall::Get(file));
         let mut answers = FuturesUnordered::new();
         for (name, address) in directory.members().into_iter().filter(|(name, _)| name != own) {
             answers.push(async move { (peers.ask(&name, &address, has, QUESTION_LIMIT).await, name, address) });

@@ -61,7 +61,8 @@ impl Lease {
             self.sent.pop_front();
         }
         self.sent.push_back((number, now));
-        let (answered, answered_age) = (self.answered.0, self.age(now));
+        let answered = self.answered.0;
+        let answered_age = self.age(now);
         if answered_age >= self.peak_age.0 || now.since(self.peak_age.1) >= PEAK_AGE_WINDOW {
             self.peak_age = (answered_age, now);
         }

@@ -118,7 +118,8 @@ impl SessionRecord {
             if !std::mem::take(&mut self.is_changed) {
                 return Ok(());
             }
-            let (disk, text) = (self.disk.clone(), self.text());
+            let disk = self.disk.clone();
+            let text = self.text();
             self.writing = Some(tokio::spawn(async move { disk.replace(FILE, text.into_bytes()).await }));
         }
     }
@@ -191,7 +192,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_of_the_folder_proves_nothing_while_the_folder_itself_does() {
-        let (folder, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
         let (lock, mut record) = taken(folder.path());
         record.begin(SessionId(3), &BTreeSet::new());
         record.save().await.unwrap();

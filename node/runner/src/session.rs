@@ -208,7 +208,8 @@ impl<P: Processes> Runner<P> {
         let (handle, requests, presence) = RunnerHandle::new();
         let now = processes.now();
         let state = SessionState::Asking(PendingSession::at_once(random(), now));
-        let (guard, lingering) = (GuardWatch::new(times.lease, now), BTreeSet::new());
+        let guard = GuardWatch::new(times.lease, now);
+        let lingering = BTreeSet::new();
         let newest_begun = record.sessions().into_iter().max();
         let runner = Self {
             facts,

@@ -75,7 +75,8 @@ impl TaskBoard {
         let streams =
             Arc::new(TaskStreams { path: path.clone(), output: Default::default(), input, asked: Notify::new() });
         self.runs().insert(run, streams.clone());
-        let (board, shared) = (self.clone(), streams.clone());
+        let board = self.clone();
+        let shared = streams.clone();
         tokio::spawn(async move {
             _ = shared.output.subscribe().wait_for(|queue| queue.is_complete.is_some()).await;
             shared.input.lock().await.pipe = None;
@@ -112,13 +113,15 @@ impl TaskStreams {
             while queue.first < from
                 && let Some(piece) = queue.pieces.pop_front()
             {
-                (queue.first, queue.bytes) = (queue.first + 1, queue.bytes - weight(&piece));
+                queue.first += 1;
+                queue.bytes -= weight(&piece);
             }
         });
         let has_news = |queue: &OutputQueue| !queue.pieces.is_empty() || queue.is_complete.is_some();
         let mut changes = self.output.subscribe();
         _ = timeout(ANSWER_WITHIN, changes.wait_for(has_news)).await;
-        let (queue, mut bytes) = (changes.borrow(), 0);
+        let queue = changes.borrow();
+        let mut bytes = 0;
         match queue.is_complete {
             _ if queue.first != from => TaskReply::Missing,
             Some(true) if queue.pieces.is_empty() => TaskReply::OutputEnded,

@@ -302,7 +302,9 @@ impl Links {
             let (sender, queued) = VoterSender::new();
             let unacknowledged = sender.unacknowledged.clone();
             senders.insert(name.clone(), sender);
-            let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
+            let peers = self.peers.clone();
+            let name = name.clone();
+            let address = address.clone();
             let own = self.own.clone().filter(|own| own.name == name);
             let link = VoterLink {
                 own,
@@ -350,7 +352,8 @@ impl VoterLink {
     /// Connects to the voter, and reconnects after failures, until its queues are closed.
     async fn run(self, mut queued: VoterQueues) {
         let mut pause = REDIAL;
-        let (mut failing_since, mut warned) = (None, false);
+        let mut failing_since = None;
+        let mut warned = false;
         let mut failures = 0u32;
         while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
@@ -365,7 +368,8 @@ impl VoterLink {
                     if warned {
                         tracing::info!(voter = %self.name, address = self.address, "reached the voter");
                     }
-                    (failing_since, warned) = (None, false);
+                    failing_since = None;
+                    warned = false;
                     if let Err(error) = self.on_best_route(route, lease, &mut queued).await {
                         tracing::debug!(voter = %self.name, %error, "no session streams");
                     }
@@ -495,7 +499,8 @@ impl VoterLink {
             Ok(())
         };
         let reading = async {
-            let (mut parts, mut all) = (Vec::new(), Assignments::default());
+            let mut parts = Vec::new();
+            let mut all = Assignments::default();
             while let Some(body) = reader.next_body().await? {
                 let message = match body.len() > READ_IN_PLACE {
                     true => Pool::Work.run(async move { decode(&body) }).await,

@@ -69,7 +69,8 @@ impl WorkerHandle {
         let (orders, received) = mpsc::unbounded_channel();
         let state = WorkerState::new(limits);
         let connection = SocketState::Awaited(socket);
-        let (lines, out) = (Lines::of(MAX_LINE), Vec::new());
+        let lines = Lines::of(MAX_LINE);
+        let out = Vec::new();
         let task = WorkerTask { incarnation, report, state, handling, held_up, connection, lines, out, written: 0 };
         tokio::spawn(task.run(received).instrument(tracing::warn_span!("worker", %path, %incarnation)));
         Self { orders }
@@ -206,7 +207,8 @@ impl WorkerTask {
     }
 
     fn handle_bytes(&mut self, bytes: &[u8]) {
-        let (now, mut outputs) = (Instant::now(), Outputs::default());
+        let now = Instant::now();
+        let mut outputs = Outputs::default();
         self.lines.push(bytes);
         while let Some(line) = self.lines.next_line() {
             self.state.handle_line(line, now, &mut outputs);

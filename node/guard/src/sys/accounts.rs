@@ -48,7 +48,8 @@ pub fn groups_of(user: &CStr, gid: u32) -> Vec<u32> {
         let mut count = c_int::try_from(groups.len()).unwrap_or(0);
         // SAFETY: the list has room for `count` ids.
         let fits = unsafe { libc::getgrouplist(user.as_ptr(), gid, groups.as_mut_ptr(), &mut count) } >= 0;
-        let (had, needed) = (groups.len(), usize::try_from(count).unwrap_or(0));
+        let had = groups.len();
+        let needed = usize::try_from(count).unwrap_or(0);
         groups.resize(needed, gid);
         if fits || needed <= had {
             return groups;

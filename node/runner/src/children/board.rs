@@ -52,7 +52,8 @@ impl RunBoard {
         }
         let turn = self.reading.clone().lock_owned().await;
         let read = move || {
-            let (_turn, processes) = (turn, ProcessTable::default());
+            let _turn = turn;
+            let processes = ProcessTable::default();
             let asked = runs.iter().filter(|(_, run)| below.as_ref().is_none_or(|top| run.path.is_within(top)));
             let figures = asked.map(|(incarnation, run)| {
                 let usage = with_usage.then(|| run.meter.read(&processes)).flatten();

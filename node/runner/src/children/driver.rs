@@ -263,7 +263,8 @@ impl ChildDriver {
 /// Removes the folders of single runs and the sockets that an earlier process of this node has left.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
-    let (data, mark) = (options.data.clone(), options.mark.clone());
+    let data = options.data.clone();
+    let mark = options.mark.clone();
     let clear = move || {
         own_folder::discard_leftovers(&data.join("work"));
         SocketFolder::open(&data, &mark)

@@ -16,7 +16,8 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Repeats the liveness check and reports its results, until the future is dropped.
 pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
-    let (mut reports, mut failed) = (CheckReports { prober: &prober, last: None }, 0_u32);
+    let mut reports = CheckReports { prober: &prober, last: None };
+    let mut failed = 0_u32;
     loop {
         let result = match &spec.check {
             LivenessCheck::Notify => return watchdog(&spec, notices, reports).await,
@@ -44,7 +45,8 @@ async fn after(pause: Duration, check: impl Future<Output = CheckResult>) -> Che
 async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: CheckReports<'_>) {
     let began = Instant::now();
     loop {
-        let (state, now) = (notices.now(), Instant::now());
+        let state = notices.now();
+        let now = Instant::now();
         let silence = state.watchdog_interval.unwrap_or(spec.every) * spec.failures + spec.timeout;
         let since = state.pinged_at.into_iter().chain(state.reset_at).fold(began, Instant::max);
         let end = state.excused_until().into_iter().fold(since + silence, Instant::max);

@@ -30,7 +30,8 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
     let own_port = ports.number(check.port_name.as_deref());
     let port = check.port.or(own_port).ok_or("has no port")?;
     let address = format!("{}:{port}", check.host);
-    let (end, late) = (Instant::now() + limit, |_| format!("got no answer from {address} within {limit:?}"));
+    let end = Instant::now() + limit;
+    let late = |_| format!("got no answer from {address} within {limit:?}");
     let stream = timeout_at(end, connect(&check.host, port, ports)).await.map_err(late)?;
     let stream = stream.map_err(|error| format!("could not connect to {address}: {error}"))?;
     let Some(path) = &check.path else { return Ok(()) };
@@ -72,7 +73,8 @@ async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStrea
 }
 
 async fn beginning(mut body: Incoming) -> String {
-    let (end, mut bytes) = (Instant::now() + BODY_LIMIT, Vec::new());
+    let end = Instant::now() + BODY_LIMIT;
+    let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES
         && let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await
     {

@@ -67,7 +67,8 @@ impl Notices {
             match (key, value, value.parse().map(Duration::from_micros)) {
                 ("READY", "1", _) => {
                     self.reset_at = self.reloading_since.take().map(|_| now).or(self.reset_at);
-                    (self.is_ready, self.extended_until) = (true, None);
+                    self.is_ready = true;
+                    self.extended_until = None;
                 }
                 ("RELOADING", "1", _) => {
                     self.reloads += 1;
@@ -80,7 +81,8 @@ impl Notices {
                 ("WATCHDOG", "trigger", _) => self.is_triggered = true,
                 ("WATCHDOG_USEC", _, Ok(time)) => {
                     let time = if time.is_zero() { MAX_TIME } else { time.clamp(MIN_BACKOFF, MAX_TIME) };
-                    (self.watchdog_interval, self.reset_at) = (Some(time), Some(now));
+                    self.watchdog_interval = Some(time);
+                    self.reset_at = Some(now);
                 }
                 ("EXTEND_TIMEOUT_USEC", _, Ok(time)) => extension = Some(time.min(MAX_EXTENSION)),
                 _ => {}
@@ -114,7 +116,8 @@ impl NoticeWatch {
     /// The part of the state that users see.
     pub fn shown(&self) -> LiveRun {
         let Notices { status, reloading_since, stopping_since, reloads, .. } = self.now();
-        let (reloading, stopping) = (reloading_since.is_some(), stopping_since.is_some());
+        let reloading = reloading_since.is_some();
+        let stopping = stopping_since.is_some();
         LiveRun { status, reloading, stopping, reloads: self.0.as_ref().map(|_| reloads), usage: None }
     }
 }
@@ -219,7 +222,8 @@ mod tests {
     #[test]
     fn a_notification_counts_only_from_the_tree_it_is_about() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let (own, below) = (rustix::process::getpid(), Pid::from_child(&child));
+        let own = rustix::process::getpid();
+        let below = Pid::from_child(&child);
         assert_eq!(descends_from(below, [own; 2]), Some(true));
         assert_eq!(descends_from(own, [below; 2]), Some(false));
         drop(child.stdin.take());
@@ -229,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_child_cannot_excuse_itself_without_bounds() {
-        let (mut notices, now) = (Notices::default(), Instant::now());
+        let mut notices = Notices::default();
+        let now = Instant::now();
         assert_eq!(notices.take(&format!("EXTEND_TIMEOUT_USEC={}\nX=1\n\n=", u64::MAX), now), Some(MAX_EXTENSION));
         notices.take("READY=1\nEXTEND_TIMEOUT_USEC=-1", now);
         assert_eq!(notices.excused_until(), None, "time for the start does not excuse the running child");

@@ -172,8 +172,10 @@ impl LocalRun {
         if self.ready_at.is_some() {
             self.ports.open();
         }
-        let (prober, notices) = (self.prober(incarnation, reporter), self.notices.clone());
-        let (ready, options) = (self.spec.ready.clone(), self.spec.checks().clone());
+        let prober = self.prober(incarnation, reporter);
+        let notices = self.notices.clone();
+        let ready = self.spec.ready.clone();
+        let options = self.spec.checks().clone();
         self.checks = match (self.ready_at, &self.spec.ready) {
             _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
             (None, Ready::Started) => None,
@@ -190,7 +192,9 @@ impl LocalRun {
 
     /// Notes that the guard has sent the stop signal, because the run has reached its `stop_after`.
     pub fn note_stop_by_guard(&mut self) {
-        (self.stopping, self.checks, self.draining) = (true, None, None);
+        self.stopping = true;
+        self.checks = None;
+        self.draining = None;
         self.ports.close();
     }
 
@@ -199,8 +203,10 @@ impl LocalRun {
         let Some(service) = self.spec.service.as_ref().filter(|_| self.spec.shutdown != Shutdown::BrutalKill) else {
             return;
         };
-        let (limit, ports, board, reporter) =
-            (service.drain, self.ports.clone(), board.ports.clone(), reporter.clone());
+        let limit = service.drain;
+        let ports = self.ports.clone();
+        let board = board.ports.clone();
+        let reporter = reporter.clone();
         let is_alone = self.path.index().is_none() && self.spec.parameters().is_none();
         self.draining = Some(spawn(async move {
             board.drain(&ports, limit, is_alone).await;

@@ -188,7 +188,8 @@ impl RunTable {
         }
         let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation);
         let worker = mail.map(|(mailbox, socket)| {
-            let (limits, handling) = (limits(path, mailbox, spec), Handling::new(self.traces.clone()));
+            let limits = limits(path, mailbox, spec);
+            let handling = Handling::new(self.traces.clone());
             WorkerHandle::open(
                 socket,
                 limits,
@@ -218,7 +219,9 @@ impl RunTable {
 
     fn capture(&self, pipes: Pipes, path: &Path, incarnation: Incarnation) -> oneshot::Sender<()> {
         let (output, ended) = oneshot::channel();
-        let (path, logs, report) = (path.clone(), self.logs.clone(), self.report.clone());
+        let path = path.clone();
+        let logs = self.logs.clone();
+        let report = self.report.clone();
         tokio::spawn(async move {
             let stderr = capture(pipes, path, incarnation, ended, logs).await;
             // The send fails if the node is shutting down.
@@ -233,9 +236,11 @@ impl RunTable {
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
             worker.change(limits(&run.path, mailbox, &spec));
         }
-        let (old, new) = (run.spec.checks(), spec.checks());
+        let old = run.spec.checks();
+        let new = spec.checks();
         let is_ready_new = run.spec.ready != spec.ready || old.ready != new.ready;
-        let (had_liveness, had_recheck) = (run.spec.alive.is_some(), old.ready.recheck.is_some());
+        let had_liveness = run.spec.alive.is_some();
+        let had_recheck = old.ready.recheck.is_some();
         let has_new_check = match run.ready_at {
             None => is_ready_new && matches!(spec.ready, Ready::Exec { .. }),
             Some(_) if is_ready_new && (had_recheck || new.ready.recheck.is_some()) => true,
@@ -272,7 +277,8 @@ impl RunTable {
 
     fn refuse_start(&mut self, path: Path, incarnation: Incarnation, why: String) {
         let exit = Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) };
-        let (started, age) = (Vec::new(), Duration::ZERO);
+        let started = Vec::new();
+        let age = Duration::ZERO;
         self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
     }
 
@@ -435,7 +441,8 @@ impl RunTable {
             return;
         }
         let Some(readiness) = run.worker_ready.take() else { return };
-        let (path, makes_ready) = (run.path.clone(), run.spec.ready == Ready::Started);
+        let path = run.path.clone();
+        let makes_ready = run.spec.ready == Ready::Started;
         if makes_ready && run.ready_at.is_none() {
             self.ready(incarnation);
         }
@@ -623,7 +630,8 @@ impl RunTable {
         self.note_end(&run.path, incarnation, &run.spec);
         let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else { return };
         let started = run.accused(&ending);
-        let (age, may_be_service_stop) = (at.elapsed(), ending.may_be_service_stop());
+        let age = at.elapsed();
+        let may_be_service_stop = ending.may_be_service_stop();
         let exit = Exit {
             ran: run.ran(&ending, at),
             healthy: run.healthy(&ending, at),
@@ -676,7 +684,8 @@ mod tests {
         let spec = Arc::new(ProcessSpec::new(Command { program: "true".into(), args: Vec::new() }));
         let mut outbox = GuardQueue::default();
         let mut start = |table: &mut RunTable, path: &str, number| {
-            let (path, incarnation) = (path.parse().unwrap(), Incarnation(number));
+            let path = path.parse().unwrap();
+            let incarnation = Incarnation(number);
             table.start(RunStart { path, incarnation, session: SessionId(1), spec: spec.clone() }, None, &mut outbox);
         };
         let paths = |table: &RunTable| table.memory_of_paths.keys().map(Path::to_string).collect::<Vec<_>>();

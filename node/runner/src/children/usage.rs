@@ -35,7 +35,8 @@ impl UsageMeter {
     /// The current usage, or `None` if the run is gone. This reads files of the kernel.
     pub fn read(&self, processes: &ProcessTable) -> Option<ResourceUsage> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let (passed, before) = (last.0.elapsed(), last.1);
+        let passed = last.0.elapsed();
+        let before = last.1;
         if before.is_some() && passed < FRESH_FOR {
             return before;
         }
@@ -64,7 +65,9 @@ impl ProcessTable {
             children
         });
         // The reaper's CPU time includes that of the orphans that it has reaped.
-        let (mut pages, mut ticks, mut parents) = (0, Stat::of(reaper).ok()??.cpu_ticks, vec![reaper]);
+        let mut pages = 0;
+        let mut ticks = Stat::of(reaper).ok()??.cpu_ticks;
+        let mut parents = vec![reaper];
         while let Some(parent) = parents.pop() {
             for process in children.get(&Some(parent)).into_iter().flatten().filter(|process| process.pid != reaper) {
                 pages += process.pages;

@@ -73,7 +73,8 @@ impl Unpacker {
 
     fn tar_entry(&mut self, name: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
         let Some(path) = self.admit(name)? else { return Ok(()) };
-        let (header, size) = (entry.header().clone(), entry.size());
+        let header = entry.header().clone();
+        let size = entry.size();
         let target = entry.link_name()?.unwrap_or_default().into_owned();
         let opened = match header.entry_type() {
             EntryType::Directory => Some(self.writer.folder(&path)?),
@@ -91,7 +92,8 @@ impl Unpacker {
         };
         if self.has_layers {
             let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
-            let (uid, gid) = (id(header.uid()).unwrap_or(0), id(header.gid()).unwrap_or(0));
+            let uid = id(header.uid()).unwrap_or(0);
+            let gid = id(header.gid()).unwrap_or(0);
             self.writer.set_owner(&path, Uid::from_raw(uid), Gid::from_raw(gid))?;
         }
         let Some(opened) = opened else { return Ok(()) };
@@ -108,7 +110,9 @@ impl Unpacker {
             let mut entry = archive.by_index(index)?;
             // Some Windows programs separate folders with backslashes.
             let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
-            let (is_folder, is_link, size) = (name.ends_with('/'), entry.is_symlink(), entry.size());
+            let is_folder = name.ends_with('/');
+            let is_link = entry.is_symlink();
+            let size = entry.size();
             let mode =
                 entry.unix_mode().filter(|mode| mode & 0o777 != 0).unwrap_or(if is_folder { 0o755 } else { 0o644 });
             let mut write = || {

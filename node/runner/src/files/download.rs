@@ -35,12 +35,16 @@ impl Downloads {
     /// Returns when the file is in the cache. If the caller gives up, the download continues.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn finish(&self, file: &ChildFile, headers: CheckHeaders) -> Result<(), String> {
-        let (cache, checksum, url) = (self.cache.clone(), file.checksum, file.url.clone().unwrap_or_default());
+        let cache = self.cache.clone();
+        let checksum = file.checksum;
+        let url = file.url.clone().unwrap_or_default();
         if DiskThreads::Bulk.run(move || cache.renew(checksum)).await {
             return Ok(());
         }
-        let (key, from) = ((checksum, url.clone(), headers.clone()), url.clone());
-        let (cache, turns) = (self.cache.clone(), self.turns.clone());
+        let key = (checksum, url.clone(), headers.clone());
+        let from = url.clone();
+        let cache = self.cache.clone();
+        let turns = self.turns.clone();
         let work = async move {
             let _turn = turns.acquire().await;
             on_own_thread(move || download(checksum, &from, &headers, &cache)).await

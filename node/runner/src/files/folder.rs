@@ -124,7 +124,8 @@ fn remove_older(path: &Path, age: Duration) -> bool {
 
 /// Copies a stream. It fails with [`io::ErrorKind::InvalidData`] if the content has another checksum.
 pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut impl Write) -> io::Result<()> {
-    let (mut digest, mut block) = (Context::new(&SHA256), Vec::new());
+    let mut digest = Context::new(&SHA256);
+    let mut block = Vec::new();
     while from.by_ref().take(256 << 10).read_to_end(&mut block)? > 0 {
         digest.update(&block);
         to.write_all(&block)?;

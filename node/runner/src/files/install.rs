@@ -117,7 +117,8 @@ mod tests {
     use super::*;
 
     fn install(data: &FilePath, paths: &[&str]) -> Result<(), String> {
-        let (stored, folder) = (FileFolder::stored(data), ChildFolder::new(data, "t/a"));
+        let stored = FileFolder::stored(data);
+        let folder = ChildFolder::new(data, "t/a");
         let checksum = stored.put(b"sent").unwrap();
         let files =
             Vec::from_iter(paths.iter().map(|to| ChildFile { to: (*to).into(), checksum, mode: 0o640, url: None }));
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn symbolic_links_do_not_lead_out_of_the_folder() {
-        let (data, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         install(data.path(), &["first"]).unwrap();
         for (link, target) in [("folder", ""), ("file", "file"), (PARTIAL, "partial")] {
             symlink(outside.path().join(target), data.path().join("work/t/a").join(link)).unwrap();

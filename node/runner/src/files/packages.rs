@@ -15,7 +15,8 @@ use super::{NodeFiles, on_own_thread};
 impl NodeFiles {
     /// Gets all files of a spec onto this node before a run needs them. If the caller gives up, the work continues.
     pub(super) async fn prepare(&self, spec: Arc<ProcessSpec>) -> Result<(), String> {
-        let (files, key) = (self.clone(), Checksum::of(&codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default()));
+        let files = self.clone();
+        let key = Checksum::of(&codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default());
         let work = async move {
             for file in &spec.files {
                 files.source(file, &spec).await?;
@@ -36,7 +37,8 @@ impl NodeFiles {
         spec: &Arc<ProcessSpec>,
     ) -> Result<(), String> {
         let cannot_write = |error| format!("cannot write its files: {error}");
-        let (data, known) = (self.data.clone(), spec.clone());
+        let data = self.data.clone();
+        let known = spec.clone();
         let check = move |folder: super::ChildFolder| {
             Ok(unpacked::are_installed(&data, &known.packages, &mut folder.writer().map_err(cannot_write)?))
         };
@@ -48,7 +50,8 @@ impl NodeFiles {
         if are_installed {
             return Ok(());
         }
-        let (data, spec) = (self.data.clone(), spec.clone());
+        let data = self.data.clone();
+        let spec = spec.clone();
         let install = move |folder: super::ChildFolder| {
             folder
                 .writer()
@@ -60,7 +63,9 @@ impl NodeFiles {
 
     /// Returns when this node has a package unpacked. Children that need the same one share the work.
     async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
-        let (files, package, spec) = (self.clone(), package.clone(), spec.clone());
+        let files = self.clone();
+        let package = package.clone();
+        let spec = spec.clone();
         let target = unpacked_folder(&self.data, &package);
         let key = target.clone();
         let work = async move {
@@ -68,7 +73,8 @@ impl NodeFiles {
             if DiskThreads::Bulk.run(move || unpacked::renew(&known)).await {
                 return Ok(());
             }
-            let (name, mut pieces) = (name_of(&package).to_owned(), Vec::new());
+            let name = name_of(&package).to_owned();
+            let mut pieces = Vec::new();
             for checksum in package.pieces {
                 let piece = ChildFile { to: name.clone(), checksum, mode: 0, url: package.url.clone() };
                 pieces.push((checksum, files.source(&piece, &spec).await?));

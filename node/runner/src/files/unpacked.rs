@@ -47,7 +47,8 @@ pub(super) fn renew(folder: &Path) -> bool {
 
 /// Joins the pieces of a package and unpacks it. Each piece comes with the folder that stores it.
 pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], target: &Path) -> io::Result<()> {
-    let (all, partial) = (target.parent().unwrap_or(target), target.with_extension("partial"));
+    let all = target.parent().unwrap_or(target);
+    let partial = target.with_extension("partial");
     DirBuilder::new().recursive(true).mode(0o700).create(all)?;
     remove_unused(all);
     _ = fs::remove_dir_all(&partial);
@@ -97,7 +98,8 @@ pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWrite
         _ = child.remove(old);
     }
     // The heading is written last, so an interrupted copy is repeated at the next start.
-    let (mut list, heading) = (child.file(LIST.as_ref())?, heading(data, packages));
+    let mut list = child.file(LIST.as_ref())?;
+    let heading = heading(data, packages);
     let names = paths.iter().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
     list.write_all(&Vec::from_iter("-".repeat(heading.len() - 1).bytes().chain([0]).chain(names)))?;
     for (from, path) in entries.iter().filter(|(_, path)| path != Path::new(LIST)) {
@@ -126,7 +128,8 @@ fn list(from: &Path, to: &Path, entries: &mut Vec<(PathBuf, PathBuf)>) -> io::Re
     entries.extend(to.file_name().map(|_| (from.to_owned(), to.to_owned())));
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if entry.file_type()?.is_dir() { list(&from, &to, entries)? } else { entries.push((from, to)) }
     }
     Ok(())

@@ -24,8 +24,10 @@ const MAX_REDIRECTS: usize = 10;
 /// Requests a URL and returns its body. This blocks. The headers may hold a token, so they are not sent to another
 /// server after a redirect.
 pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Result<Body, Error> {
-    let (mut url, end) = (url.to_owned(), Instant::now() + DOWNLOAD_LIMIT);
-    let (mut first_server, none) = (None, CheckHeaders::new());
+    let mut url = url.to_owned();
+    let end = Instant::now() + DOWNLOAD_LIMIT;
+    let mut first_server = None;
+    let none = CheckHeaders::new();
     for _ in 0..=MAX_REDIRECTS {
         let uri: Uri = url.parse().map_err(|_| unusable("its URL, or one to which it redirects, is not valid"))?;
         let server = (uri.scheme().cloned(), uri.host().map(str::to_owned), uri.port_u16());
@@ -73,7 +75,8 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
     // to the proxy itself.
     let connector = DefaultConnector::new().chain(WholeUrl(format!("http://{host}")));
     let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
-    let (scheme, query) = (proxy.uri().scheme_str().unwrap_or("http"), query_of(uri));
+    let scheme = proxy.uri().scheme_str().unwrap_or("http");
+    let query = query_of(uri);
     let mut request = agent.get(format!("{scheme}://{}:{}{}{query}", proxy.host(), proxy.port(), uri.path()));
     if let Some(user) = proxy.username() {
         let secret = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
@@ -99,7 +102,8 @@ fn query_of(uri: &Uri) -> String {
 fn joined(base: &Uri, location: &str) -> String {
     let location = location.trim().split('#').next().unwrap_or_default().replace(' ', "%20");
     let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
-    let (scheme, authority) = (base.scheme_str().unwrap_or_default(), base.authority().map_or("", |one| one.as_str()));
+    let scheme = base.scheme_str().unwrap_or_default();
+    let authority = base.authority().map_or("", |one| one.as_str());
     let whole = match path {
         _ if path.split('/').next().is_some_and(|first| first.contains(':')) => return location,
         _ if path.starts_with("//") => return format!("{scheme}:{location}"),
@@ -205,7 +209,8 @@ mod tests {
                 .unwrap(),
             "ok"
         );
-        let (at_proxy, at_server) = (at_proxy.join().unwrap(), at_server.join().unwrap());
+        let at_proxy = at_proxy.join().unwrap();
+        let at_server = at_server.join().unwrap();
         for (head, path) in at_proxy.iter().zip(["dir/a", "b?x=1"]) {
             assert!(head.starts_with(&format!("GET http://files.test:8080/{path} HTTP/1.1\n")), "{head}");
             for line in

@@ -99,7 +99,8 @@ mod tests {
     fn the_nearest_cause_is_named() {
         let reason = |pause, ran_out, unreachable: &[&str]| {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
-            let (lease, pause) = (Duration::from_secs(2), Duration::from_millis(pause));
+            let lease = Duration::from_secs(2);
+            let pause = Duration::from_millis(pause);
             Circumstances { lease, pause, ran_out, unreachable, voters: 3, disk: None }.diagnose().0
         };
         assert_eq!(reason(1_900, true, &["n2", "n3"]), LeaseLoss::NodeStalled);

@@ -89,7 +89,8 @@ pub async fn capture(
     writer: LogWriter,
 ) -> String {
     let (last_errors, reported) = watch::channel(LastLines::default());
-    let (streams, is_awaited) = (Default::default(), pipes.is_awaited);
+    let streams = Default::default();
+    let is_awaited = pipes.is_awaited;
     let attached = pipes.attached.clone();
     let output = RunOutput {
         path,
@@ -138,7 +139,8 @@ impl RunOutput {
     /// Reads both pipes, and returns whether both have reached their end.
     async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) -> bool {
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
-        let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
+        let mut stdout_open = true;
+        let mut stderr_open = !redirect_stderr;
         let last_errors = self.last_errors.clone();
         let mut abandoned = pin!(async {
             last_errors.closed().await;
@@ -225,7 +227,8 @@ impl RunOutput {
         if self.is_awaited && self.attached.is_none() && self.lost == 0 {
             _ = timeout(AWAITED_LIMIT, self.writer.wait_for_space()).await;
         }
-        let (path, at) = (self.path.clone(), SystemTime::now());
+        let path = self.path.clone();
+        let at = SystemTime::now();
         let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };
         self.lost = self.writer.write(batch).await.err().unwrap_or(0);
         self.lost_at = (self.lost > 0).then(Instant::now);
@@ -239,7 +242,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_hangs_holds_up_an_ending_by_one_limit_and_the_lost_lines_are_counted() {
-        let (data, path) = (tempfile::tempdir().unwrap(), "/shop/web".parse().unwrap());
+        let data = tempfile::tempdir().unwrap();
+        let path = "/shop/web".parse().unwrap();
         let folder = log_folder(data.path(), &path);
         let (writer, _disk) = LogWriter::hung(data.path().into());
         let (pipes, ends) = Pipes::make(false).unwrap();
@@ -247,7 +251,8 @@ mod tests {
         rustix::io::write(&ends[1], b"first\nlast, cut").unwrap();
         drop(ends);
         pipes.stderr.readable().await.unwrap();
-        let (began, ended) = (Instant::now(), oneshot::channel().1);
+        let began = Instant::now();
+        let ended = oneshot::channel().1;
         assert_eq!(capture(pipes, path, Incarnation(1), ended, writer).await, "first\nlast, cut");
         assert!(began.elapsed() < DRAIN_LIMIT * 3 / 2);
         sleep(LINGER * 3).await;

@@ -61,7 +61,9 @@ impl LogCursor {
     pub fn seek(&mut self, tail: u32, since: Option<Duration>, all_from: Option<Duration>) -> io::Result<()> {
         let files = LogFile::open_all(&self.folder)?;
         self.end = files.last().map(|newest| newest.at(newest.end));
-        let (mut found, mut older, mut later) = (0, 0, None);
+        let mut found = 0;
+        let mut older = 0;
+        let mut later = None;
         let mut is_unwanted = |record: &LogRecord<'_>| {
             let rest =
                 later.filter(|&(run, is_stderr, length)| record.continues && record.joins(run, is_stderr, length));
@@ -95,7 +97,9 @@ impl LogCursor {
 
     /// Closes the files and frees the buffer. The next read opens the files again.
     pub fn close(&mut self) {
-        (self.files, self.block, self.next) = (Vec::new(), Vec::new(), 0);
+        self.files = Vec::new();
+        self.block = Vec::new();
+        self.next = 0;
     }
 
     /// Stops reading until the next refresh.
@@ -115,7 +119,8 @@ impl LogCursor {
             match (LogRecord::parse(&self.block[self.next..][..length]), &mut joined) {
                 (None, _) => {}
                 (Some(LogRecord { at, incarnation, is_stderr, continues, text }), None) => {
-                    let (node, line) = (node.clone(), String::from_utf8_lossy(text).into_owned());
+                    let node = node.clone();
+                    let line = String::from_utf8_lossy(text).into_owned();
                     joined =
                         Some(LogLine { node, incarnation, at, is_stderr, line, path: None, continues, position: None });
                 }
@@ -172,8 +177,10 @@ impl LogCursor {
 
     fn read_block(&mut self, from: u64) -> io::Result<()> {
         let file = &self.files[0];
-        let (to, end) = (file.end.min(from + BLOCK), file.at(file.end));
-        (self.block, self.next) = (file.read(from, to)?, 0);
+        let to = file.end.min(from + BLOCK);
+        let end = file.at(file.end);
+        self.block = file.read(from, to)?;
+        self.next = 0;
         if self.block.contains(&b'\n') {
             return Ok(());
         }
@@ -211,7 +218,8 @@ impl LogCursor {
             return Ok(());
         };
         if let Some(first) = files.iter().rposition(|file| file.contains(position)) {
-            let (file, offset) = (&files[first], position.offset);
+            let file = &files[first];
+            let offset = position.offset;
             // The position must be at the start of a record. After a power failure, new lines may have replaced those
             // that were read.
             if file.start < offset && offset < file.end && file.read(offset - 1, offset)? != b"\n" {

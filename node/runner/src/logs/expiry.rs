@@ -15,7 +15,8 @@ pub fn remove(folder: &Path, alive: &BTreeSet<PathBuf>, before: SystemTime) -> i
     let mut is_empty = true;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let (path, what) = (entry.path(), entry.metadata()?);
+        let path = entry.path();
+        let what = entry.metadata()?;
         if what.is_dir() {
             if remove(&path, alive, before)? {
                 fs::remove_dir(path)?;

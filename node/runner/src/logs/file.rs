@@ -44,7 +44,10 @@ impl<'a> LogRecord<'a> {
     /// Returns `None` for a header and for damaged bytes.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = bytes.splitn(4, |byte| *byte == b' ');
-        let (at, incarnation, stream, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let at = parts.next()?;
+        let incarnation = parts.next()?;
+        let stream = parts.next()?;
+        let text = parts.next()?;
         let number = |digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();
         Some(Self {
             at: Duration::from_millis(number(at)?),
@@ -56,7 +59,8 @@ impl<'a> LogRecord<'a> {
     }
 
     pub fn append_to(&self, bytes: &mut Vec<u8>) {
-        let (sign, stream) = (if self.continues { "+" } else { "" }, if self.is_stderr { 'e' } else { 'o' });
+        let sign = if self.continues { "+" } else { "" };
+        let stream = if self.is_stderr { 'e' } else { 'o' };
         // Writing to a vector cannot fail.
         _ = write!(bytes, "{} {sign}{} {stream} ", self.at.as_millis(), self.incarnation.0);
         bytes.extend_from_slice(self.text);

@@ -48,7 +48,8 @@ impl LogReader {
             Some(mut resume) => (resume.tail, Some(resume.began), resume.positions.remove(&node)),
             None => (request.tail, None, None),
         };
-        let (since, is_resumed) = (request.options.since, resumed.is_some());
+        let since = request.options.since;
+        let is_resumed = resumed.is_some();
         let (logs, known, waiting, open, items) = Default::default();
         let mut reader = Self { data: data.into(), node, request, logs, known, waiting, open, items };
         let mut positions = resumed.unwrap_or_default();

@@ -15,7 +15,8 @@ use super::*;
 /// A batch with these lines. A line that ends with a backslash is a part that continues.
 fn batch(lines: &[&str]) -> LogBatch {
     let part = |line: &&str| LinePart { bytes: line.trim_end_matches('\\').into(), continues: line.ends_with('\\') };
-    let (path, lines) = ("/shop/web".parse().unwrap(), lines.iter().map(part).collect());
+    let path = "/shop/web".parse().unwrap();
+    let lines = lines.iter().map(part).collect();
     LogBatch { path, incarnation: Incarnation(3), at: SystemTime::now(), is_stderr: false, lost: 0, lines }
 }
 
@@ -158,7 +159,8 @@ async fn lines_come_back_from_all_files_and_the_oldest_file_is_dropped() {
     for number in 0..12 {
         write(&writer, batch(&[&format!("line {number}")])).await;
     }
-    let (node, path) = ("n1".parse().unwrap(), "/shop/web".parse().unwrap());
+    let node = "n1".parse().unwrap();
+    let path = "/shop/web".parse().unwrap();
     let all = texts(tail(data.path(), &node, &path, 100).unwrap());
     assert!((6..12).contains(&all.len()), "{all:?}");
     assert_eq!(all.last().unwrap(), "line 11");

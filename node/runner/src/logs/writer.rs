@@ -155,7 +155,8 @@ impl LogThread {
     }
 
     fn remove_old(&self, running: &BTreeSet<Path>) {
-        let (folder, before) = (self.disk.folder().join("logs"), SystemTime::now() - LOGS_KEPT_FOR);
+        let folder = self.disk.folder().join("logs");
+        let before = SystemTime::now() - LOGS_KEPT_FOR;
         let alive = running.iter().map(|path| log_folder(self.disk.folder(), path)).collect();
         unwritten::retain(&folder, &alive);
         match expiry::remove(&folder, &alive, before) {
@@ -192,7 +193,8 @@ impl LogThread {
                 bytes.splice(..0, file::header(full.at(full.end)).into_bytes());
             }
             rotate(folder)?;
-            (newest, length) = (open_newest(folder)?, 0);
+            newest = open_newest(folder)?;
+            length = 0;
         } else if length > 0 && newest.read_at(&mut last, length - 1)? == 1 && last != *b"\n" {
             // A crash has left an incomplete record. End its line, so that the next record stays readable.
             bytes.insert(0, b'\n');
@@ -220,7 +222,8 @@ fn rotate(folder: &FilePath) -> io::Result<()> {
 }
 
 fn records(batch: &LogBatch, lost: u64) -> Vec<u8> {
-    let (at, incarnation) = (batch.at.duration_since(UNIX_EPOCH).unwrap_or_default(), batch.incarnation);
+    let at = batch.at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let incarnation = batch.incarnation;
     let mut bytes = Vec::new();
     if lost > 0 {
         let note = format!("pando: {lost} lines are missing here: the disk was full or too slow");

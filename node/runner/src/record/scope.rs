@@ -138,7 +138,8 @@ pub(crate) mod tests {
         let here = ProcessScope { boot: "next".into(), device: 9, user: 0, ..example_scope() };
         assert!(here.proves_over(&example_scope()));
         let same_but = |change: fn(&mut ProcessScope)| {
-            let (mut here, mut former) = (here.clone(), example_scope());
+            let mut here = here.clone();
+            let mut former = example_scope();
             change(&mut here);
             change(&mut former);
             here.proves_over(&former)

@@ -83,7 +83,8 @@ impl<P: Processes> Runner<P> {
                 }
                 Action::Promise(ending) => {
                     session.runs.promise(&ending.path, ending.incarnation);
-                    let (path, incarnation) = (ending.path, ending.incarnation);
+                    let path = ending.path;
+                    let incarnation = ending.incarnation;
                     session.observe(&self.voters, now, Observation::NeverStarted { path, incarnation });
                 }
             }

@@ -76,7 +76,8 @@ impl<P: Processes> Runner<P> {
         if asking.first.is_some_and(|first| now.since(first) > self.times.lease / 2) {
             asking.earlier.truncate(EARLIER_NONCES - 1);
             asking.earlier.push_front(asking.nonce);
-            (asking.nonce, asking.first) = ((self.random)(), None);
+            asking.nonce = (self.random)();
+            asking.first = None;
         }
         asking.first.get_or_insert(now);
         let proven_over = self.record.sessions().into_iter().filter(|session| !left.contains(session)).collect();
@@ -197,7 +198,8 @@ impl<P: Processes> Runner<P> {
             // The session must never begin, even if it is granted once more.
             asking.earlier.retain(|earlier| *earlier != nonce);
             if asking.nonce == nonce {
-                (asking.nonce, asking.first) = ((self.random)(), None);
+                asking.nonce = (self.random)();
+                asking.first = None;
             }
         }
         tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");

@@ -50,7 +50,8 @@ struct ExpectedFence {
 impl GuardWatch {
     /// Watches a guard that has just started. It may take half a lease for each answer.
     pub fn new(lease: Duration, now: BootTime) -> Self {
-        let (timeout, pause) = (lease / 2, lease / 3);
+        let timeout = lease / 2;
+        let pause = lease / 3;
         Self {
             timeout,
             pause,

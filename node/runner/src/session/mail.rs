@@ -108,7 +108,8 @@ impl SessionMail {
 
     /// Takes the oldest settlements, as many as fit into a batch. The first one always fits.
     fn take(&mut self) -> Vec<Settlement> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = self.gathered.front().map(Settlement::weight) {
             if batch.len() == BATCH || (bytes + next > BATCH_BYTES && !batch.is_empty()) {
                 break;

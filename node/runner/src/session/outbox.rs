@@ -93,7 +93,8 @@ impl Outbox {
         });
         overdue
             .map(|sent| {
-                (sent.at, sent.repeats) = (now, sent.repeats + 1);
+                sent.at = now;
+                sent.repeats += 1;
                 (sent.number, sent.observation.clone())
             })
             .collect()

@@ -33,7 +33,8 @@ impl<P: Processes> Runner<P> {
     /// Ends the session for good. The runner starts nothing and sends nothing under it afterwards.
     pub(super) fn session_over(&mut self) {
         let now = self.processes.now();
-        let (not_before, after_ping) = (now.plus(LINGER_LIMIT), self.guard.last_ping());
+        let not_before = now.plus(LINGER_LIMIT);
+        let after_ping = self.guard.last_ping();
         let asking = PendingSession::after_session((self.random)(), not_before, after_ping);
         // The session needs no kill time any more. The answer to the next ping proves that the guard has ended the
         // session.
@@ -58,7 +59,8 @@ impl<P: Processes> Runner<P> {
     fn note_loss(&mut self, session: &HeldSession) {
         let now = self.processes.now();
         let (unreachable, voters) = self.voters.unreachable();
-        let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
+        let pause = session.lease.longest_pause(now);
+        let ran_out = now >= session.lease.kill_at();
         let disk = self.record.disk();
         let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
         let (reason, why) =

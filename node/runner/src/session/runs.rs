@@ -67,7 +67,9 @@ const STARTS_TAKE: Duration = Duration::from_millis(1);
 
 impl SessionRun {
     fn new(path: Path, state: Local) -> Self {
-        let (delay, outlives, restarts) = (Duration::ZERO, Outlives::Never, RestartMemory::default());
+        let delay = Duration::ZERO;
+        let outlives = Outlives::Never;
+        let restarts = RestartMemory::default();
         Self { path, after: None, delay, state, spec: None, outlives, restarts, start: None }
     }
 
@@ -137,7 +139,10 @@ impl SessionRuns {
             }
             _ => now + wanted.delay,
         };
-        let (number, path, after, delay) = (wanted.incarnation, wanted.path.clone(), wanted.after, wanted.delay);
+        let number = wanted.incarnation;
+        let path = wanted.path.clone();
+        let after = wanted.after;
+        let delay = wanted.delay;
         let outlives = Outlives::of(&wanted.spec);
         let spec = Some(wanted.spec.clone());
         let start = Some((due, wanted));
@@ -186,7 +191,8 @@ impl SessionRuns {
 
     /// Takes the runs whose start is due, and marks them as running. `is_session_known` is as for [`Self::next_start`].
     pub fn take_due(&mut self, now: Instant, is_session_known: bool) -> Vec<Wanted> {
-        let (mut due, mut taken) = (Vec::new(), self.taken_by_orphans());
+        let mut due = Vec::new();
+        let mut taken = self.taken_by_orphans();
         self.delayed.retain(|number| {
             let Some(held) = self.runs.get_mut(number) else { return false };
             if (is_session_known || !held.needs_known_session())

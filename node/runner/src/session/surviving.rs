@@ -83,7 +83,8 @@ impl SurvivingRuns {
                     && let Some(newest) = self.unreported.iter().rposition(is_about_it)
                     && let Observation::Restarted(former) = self.unreported.remove(newest)
                 {
-                    (restart.count, restart.first) = (former.count.saturating_add(1), former.first);
+                    restart.count = former.count.saturating_add(1);
+                    restart.first = former.first;
                 }
             }
             _ => {}
@@ -141,7 +142,8 @@ impl Adoption {
             incarnation: *incarnation,
             stop: None,
         };
-        let (sessions, runs) = (self.sessions.iter().copied().collect(), self.runs.iter().map(ending).collect());
+        let sessions = self.sessions.iter().copied().collect();
+        let runs = self.runs.iter().map(ending).collect();
         let mut messages = vec![Observation::Kept { sessions, runs }];
         messages.append(&mut self.unreported);
         messages

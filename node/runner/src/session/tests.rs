@@ -74,7 +74,9 @@ impl SimulatedProcesses {
         }
         self.events.try_send(ChildEvent::Guard(FromGuard::Renewed { session, kill_at })).unwrap();
         *self.kill_at.lock().unwrap() = Some((session, kill_at));
-        let (guard, current, events) = (self.guard.clone(), self.kill_at.clone(), self.events.clone());
+        let guard = self.guard.clone();
+        let current = self.kill_at.clone();
+        let events = self.events.clone();
         let wait = kill_at.since(self.now());
         drop(tokio::spawn(async move {
             tokio::time::sleep(wait).await;
@@ -230,7 +232,8 @@ fn started(number: u64) -> ChildEvent {
 fn exited(number: u64) -> ChildEvent {
     let how = ExitHow::Code(1);
     let exit = Exit::new(how, BEAT);
-    let (started, age) = (Vec::new(), Duration::ZERO);
+    let started = Vec::new();
+    let age = Duration::ZERO;
     ChildEvent::Exited {
         path: path(),
         incarnation: Incarnation(number),

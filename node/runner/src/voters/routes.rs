@@ -116,7 +116,8 @@ impl VoterLink {
 
     /// Returns a function to call before each beat. It notes whether the earlier beats have arrived.
     pub(super) fn watch_beats(&self, connection: Connection) -> impl FnMut() {
-        let (mut seen, mut since) = (0, Instant::now());
+        let mut seen = 0;
+        let mut since = Instant::now();
         move || {
             self.beats.notify_one();
             let now = acknowledged_packets(&connection);

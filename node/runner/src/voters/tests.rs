@@ -25,7 +25,8 @@ fn settled(number: u64) -> RunnerWord {
 #[tokio::test]
 async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answer() {
     let cluster = Cluster::new("grove");
-    let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+    let near = cluster.node("n1");
+    let mut far = cluster.node("n2");
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
@@ -71,7 +72,8 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
 #[tokio::test]
 async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let cluster = Cluster::new("grove");
-    let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+    let near = cluster.node("n1");
+    let mut far = cluster.node("n2");
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();

@@ -139,10 +139,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let folder = SocketFolder::open(data.path(), "0123456789abcdef0123").unwrap();
         assert_eq!(fs::metadata(&folder.path).unwrap().permissions().mode() & 0o777, 0o700);
-        let (one, two) = (
-            folder.listen(&Disk::new(data.path())).await.unwrap(),
-            folder.listen(&Disk::new(data.path())).await.unwrap(),
-        );
+        let one = folder.listen(&Disk::new(data.path())).await.unwrap();
+        let two = folder.listen(&Disk::new(data.path())).await.unwrap();
         assert_ne!(one.path(), two.path());
         drop(one);
         assert_eq!(files(&folder), 1);

@@ -523,7 +523,8 @@ impl WorkerState {
                 }
                 continue;
             };
-            let (mut took, prefetch) = (Duration::ZERO, self.prefetch());
+            let mut took = Duration::ZERO;
+            let prefetch = self.prefetch();
             if let Some(DeliveryStage::Started { since, progress_at }) = self.held.remove(&number) {
                 self.last_progress.remove(&(progress_at, number));
                 took = now.saturating_duration_since(since);

@@ -116,7 +116,8 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
         FromWorker::Done { ids: vec![message.id], reply: None }.write(&mut sent);
     }
     worker.stream.write_all(&sent).await.unwrap();
-    let (mut settled, mut reports) = (Vec::new(), 0);
+    let mut settled = Vec::new();
+    let mut reports = 0;
     while settled.len() < 5_000 {
         let RunReport::Settled(batch) = worker.next_report().await else { panic!("no settlements") };
         settled.extend(batch.into_iter().map(|settlement| settlement.hand));

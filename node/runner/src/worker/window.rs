@@ -124,7 +124,8 @@ impl DeliveryWindow {
             _ => Phase::Busy,
         };
         if phase != self.phase || phase == Phase::BusyWithBacklog {
-            (self.phase, self.since) = (phase, now);
+            self.phase = phase;
+            self.since = now;
         }
     }
 

@@ -8,7 +8,8 @@ use super::*;
 fn tar(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, kind, text) in entries {
-        let (mut header, content) = (tar::Header::new_gnu(), if kind.is_file() { *text } else { "" });
+        let mut header = tar::Header::new_gnu();
+        let content = if kind.is_file() { *text } else { "" };
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         header.as_old_mut().linkname[..text.len() - content.len()].copy_from_slice(&text.as_bytes()[content.len()..]);
         header.set_entry_type(*kind);
@@ -53,7 +54,8 @@ fn nothing_in_an_archive_writes_outside_its_folder() {
     let around = tempfile::tempdir().unwrap();
     let outside = around.path().join("outside");
     fs::write(&outside, "untouched").unwrap();
-    let (file, link) = (EntryType::Regular, EntryType::Symlink);
+    let file = EntryType::Regular;
+    let link = EntryType::Symlink;
     let archives: [(&[_], _); 7] = [
         (&[("../outside", file, "x")], false),
         (&[("up", link, ".."), ("up/outside", file, "x")], false),
@@ -72,7 +74,8 @@ fn nothing_in_an_archive_writes_outside_its_folder() {
 
 #[test]
 fn a_damaged_or_unknown_archive_is_refused() {
-    let (folder, whole) = (tempfile::tempdir().unwrap(), tar(&[("a", EntryType::Regular, "0123456789")]));
+    let folder = tempfile::tempdir().unwrap();
+    let whole = tar(&[("a", EntryType::Regular, "0123456789")]);
     let mut unpacker = Unpacker::new(folder.path(), false).unwrap();
     assert!(unpack(&mut unpacker, &whole[..515]).unwrap_err().to_string().contains("cut short"));
     assert!(unpack(&mut unpacker, b"<html>").unwrap_err().to_string().contains("not a tar"));
@@ -80,7 +83,8 @@ fn a_damaged_or_unknown_archive_is_refused() {
 
 #[test]
 fn a_layer_deletes_and_replaces_what_lower_layers_have() {
-    let (folder, file) = (tempfile::tempdir().unwrap(), EntryType::Regular);
+    let folder = tempfile::tempdir().unwrap();
+    let file = EntryType::Regular;
     let mut unpacker = Unpacker::new(folder.path(), true).unwrap();
     unpack(&mut unpacker, &tar(&[("a/old", file, ""), ("b/c", file, ""), ("d/e", file, ""), ("kept", file, "")]))
         .unwrap();

@@ -43,7 +43,8 @@ impl Splitter {
         let most = self.line.len().min(LINE_BYTES);
         let incomplete = self.line[..most].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
         let bytes: Vec<u8> = self.line.drain(..most - incomplete).collect();
-        (self.waiting_since, self.has_begun) = (None, true);
+        self.waiting_since = None;
+        self.has_begun = true;
         (!bytes.is_empty()).then_some(LinePart { bytes, continues: true })
     }
 

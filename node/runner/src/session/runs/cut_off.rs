@@ -196,7 +196,8 @@ impl SessionRuns {
         let at = human::now().saturating_sub(u64::try_from(ended.elapsed().as_millis()).unwrap_or(0));
         let delay = delay(&backoff, held.restarts.delays, dice(path, at));
         held.restarts.delays = held.restarts.delays.saturating_add(1);
-        let (path, incarnation) = (path.clone(), *incarnation);
+        let path = path.clone();
+        let incarnation = *incarnation;
         held.state = Local::Waiting;
         held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
         self.delayed.insert(incarnation);

@@ -20,18 +20,21 @@ fn continuing(number: u64, path: &str) -> Wanted {
 
 fn patient(grace: Duration) -> Wanted {
     with(1, "/t/a", |spec| {
-        (spec.on_disconnect, spec.shutdown) = (OnDisconnect::StopAfter(LEASE * 15), Shutdown::Grace(grace));
+        spec.on_disconnect = OnDisconnect::StopAfter(LEASE * 15);
+        spec.shutdown = Shutdown::Grace(grace);
     })
 }
 
 fn exit_of(run: &Wanted) -> ChildEvent {
     let ChildEvent::Exited { exit, started, age, .. } = exited(0) else { unreachable!() };
-    let (path, incarnation) = (run.path.clone(), run.incarnation);
+    let path = run.path.clone();
+    let incarnation = run.incarnation;
     ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false }
 }
 
 fn checked(run: &Wanted, failure: Option<&str>) -> ChildEvent {
-    let (path, incarnation) = (run.path.clone(), run.incarnation);
+    let path = run.path.clone();
+    let incarnation = run.incarnation;
     ChildEvent::Observed(Observation::Checked { path, incarnation, failure: failure.map(Into::into) })
 }
 
@@ -110,7 +113,8 @@ fn nothing_starts_on_the_path_ports_or_slots_of_a_replaced_copy_until_it_has_end
     simulate(Guard::Works, async |world| {
         let mut copy = continuing(1, "/t/a");
         let spec = Arc::make_mut(&mut copy.spec);
-        (spec.port, spec.slots) = (Some(8_000), 4);
+        spec.port = Some(8_000);
+        spec.slots = 4;
         world.start_all(std::slice::from_ref(&copy)).await;
         world.lose_lease().await;
         world.reconnect().await;

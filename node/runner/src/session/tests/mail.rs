@@ -129,14 +129,16 @@ fn all_settlements_of_a_run_are_reported_before_its_exit() {
         let ChildEvent::Exited { path, incarnation, exit, age, may_be_service_stop, .. } = exited(1) else {
             unreachable!()
         };
-        let (started, end) = (vec![3], exit.clone());
+        let started = vec![3];
+        let end = exit.clone();
         world
             .happens(ChildEvent::Exited { path, incarnation, exit, started: started.clone(), age, may_be_service_stop })
             .await;
         world.happens(settles(1, &[4])).await;
         assert_eq!(world.observed().await, (FIRST, 1, settled(&[1])));
         assert_eq!(world.observed().await, (FIRST, 2, settled(&[2])));
-        let (path, incarnation) = (super::path(), Incarnation(1));
+        let path = super::path();
+        let incarnation = Incarnation(1);
         assert_eq!(world.observed().await, (FIRST, 3, Observation::Exited { path, incarnation, exit: end, started }));
         world.applied(FIRST, 3).await;
         assert_eq!(world.pass(BEAT).await, [], "what comes after the end is late");

@@ -18,7 +18,8 @@ struct Scene {
 
 /// A worker whose process has started, and that has sent no line.
 fn silent() -> Scene {
-    let (mut state, now) = (WorkerState::new(LIMITS), Instant::now());
+    let mut state = WorkerState::new(LIMITS);
+    let now = Instant::now();
     state.begun(now);
     Scene { state, now }
 }
@@ -228,8 +229,10 @@ fn a_reply_that_nobody_waits_for_goes_no_further() {
 #[test]
 fn key_and_state_are_fields_of_the_line_and_no_headers() {
     let mut scene = starting(&[]);
-    let (mut keyed, mut marks) = (Hand { asks: false, ..hand(1) }, Marks::default());
-    (marks.key, marks.state) = (Some("alice".into()), Some("7".into()));
+    let mut keyed = Hand { asks: false, ..hand(1) };
+    let mut marks = Marks::default();
+    marks.key = Some("alice".into());
+    marks.state = Some("7".into());
     marks.put_into(&mut keyed.headers);
     scene.state.deliver(vec![keyed], scene.now);
     let mut line = Vec::new();
@@ -242,7 +245,8 @@ fn key_and_state_are_fields_of_the_line_and_no_headers() {
 fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_are_too_large() {
     let mut scene = starting(&[]);
     let keyed = |number| {
-        let (mut hand, mut marks) = (Hand { asks: number != 4, ..hand(number) }, Marks::default());
+        let mut hand = Hand { asks: number != 4, ..hand(number) };
+        let mut marks = Marks::default();
         marks.key = Some(format!("k{number}"));
         marks.put_into(&mut hand.headers);
         hand
@@ -395,7 +399,8 @@ fn a_worker_that_closes_its_socket_and_lives_on_is_killed_and_its_started_messag
 fn nonsense_is_answered_and_changes_nothing() {
     let mut scene = starting(&[1]);
     scene.lines();
-    let (invalid, not_held) = ("error: this is no JSON object", r#"error: "m9" is not held by this worker"#);
+    let invalid = "error: this is no JSON object";
+    let not_held = r#"error: "m9" is not held by this worker"#;
     assert_eq!((scene.send("hello"), scene.lines()), (Outputs::default(), vec![invalid.to_owned()]));
     assert_eq!((scene.of("done", 9), scene.lines()), (Outputs::default(), vec![not_held.to_owned()]));
     assert_eq!(scene.of("progress", 1), Outputs::default());
