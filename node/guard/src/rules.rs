@@ -171,6 +171,7 @@ enum GuardEnd {
 impl GuardRules {
     /// Handles an event. The caller must carry out the returned actions in order.
     pub fn step(&mut self, now: BootTime, event: GuardInput) -> Vec<GuardAction> {
+        let before = cfg!(debug_assertions).then(|| self.lease_snapshot());
         // Deadlines come before the event, so that a late renewal cannot revive a session whose kill time has passed.
         self.fence(now);
         self.enforce_limits(now);
@@ -194,6 +195,10 @@ impl GuardRules {
         self.forget_empty_sessions();
         self.end_if_done();
         debug_assert!(self.next_deadline().is_none_or(|at| at > now), "a step must act on every deadline that is due");
+        if let Some(before) = before {
+            self.assert_leases_advance(&before);
+            self.assert_starts_are_allowed(now);
+        }
         mem::take(&mut self.actions)
     }
 
@@ -294,6 +299,10 @@ impl GuardRules {
     fn take_limit(&mut self, run: RunId) -> Option<StopLimit> {
         let known = self.runs.get_mut(&run)?;
         let limit = known.limit.take()?;
+        debug_assert!(
+            self.sessions.get(&known.session).is_some_and(|session| session.limited.contains(&(limit.after, run))),
+            "the limit of {run} must stay scheduled under its session"
+        );
         self.sessions.get_mut(&known.session)?.limited.remove(&(limit.after, run));
         Some(limit)
     }
@@ -476,6 +485,10 @@ impl GuardRules {
     fn forget_empty_sessions(&mut self) {
         self.sessions.retain(|id, session| {
             if session.over && session.runs.is_empty() && !mem::replace(&mut session.is_gone, true) {
+                debug_assert!(
+                    self.runs.values().all(|run| run.session != *id || run.survives_disconnect),
+                    "{id} is reported gone only after all runs that do not survive it have ended"
+                );
                 self.actions.push(GuardAction::Tell(FromGuard::Gone { session: *id }));
             }
             !session.is_gone || !session.limited.is_empty()
@@ -502,6 +515,53 @@ impl GuardRules {
     fn notify_node(&mut self, message: FromGuard) {
         self.actions.push(GuardAction::Tell(message));
     }
+
+    fn lease_snapshot(&self) -> LeaseSnapshot {
+        let valid = self.sessions.iter().filter(|(_, session)| !session.over);
+        LeaseSnapshot {
+            newest: self.newest.map(|(id, _)| id),
+            kill_times: valid.map(|(id, session)| (*id, session.kill_at)).collect(),
+        }
+    }
+
+    /// Checks that a step has neither revived a session nor shortened a lease.
+    fn assert_leases_advance(&self, before: &LeaseSnapshot) {
+        for (id, session) in self.sessions.iter().filter(|(_, session)| !session.over) {
+            let earlier = before.kill_times.get(id);
+            debug_assert!(
+                earlier.is_some() || Some(*id) > before.newest,
+                "{id} was over or superseded, so it must never become valid"
+            );
+            debug_assert!(
+                earlier.is_none_or(|at| *at <= session.kill_at),
+                "the kill time of {id} must never move back"
+            );
+        }
+    }
+
+    /// Checks the children that a step has started. Probes, and children that may run twice, need no lease.
+    fn assert_starts_are_allowed(&self, now: BootTime) {
+        for action in &self.actions {
+            if let GuardAction::Fork(StartOrder { run, session, outlives, .. }) = action
+                && run.probe == 0
+                && *outlives != Outlives::AndRestarts
+            {
+                debug_assert!(
+                    self.sessions
+                        .last_key_value()
+                        .is_some_and(|(id, last)| id == session && !last.over && now < last.kill_at),
+                    "{run} may start only under the newest session, and before its kill time"
+                );
+            }
+        }
+    }
+}
+
+/// The sessions before a step, which the assertions compare with those after it.
+struct LeaseSnapshot {
+    newest: Option<SessionId>,
+    /// The kill time of each session that is not over.
+    kill_times: BTreeMap<SessionId, BootTime>,
 }
 
 #[cfg(test)]

@@ -265,7 +265,9 @@ impl<P: Processes> Runner<P> {
             if let Some(silence) = self.silence(&input) {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
+            let checked_at = self.processes.now();
             self.end_lease();
+            let lease_before = self.lease_end();
             // The signal that stops the node may have ended this child too. The cluster must learn of the shutdown
             // before the exit.
             let is_exit = matches!(input, RunnerInput::Child(Some(ChildEvent::Exited { .. })));
@@ -281,6 +283,7 @@ impl<P: Processes> Runner<P> {
                 RunnerInput::Recorded(saved) => self.recorded(saved)?,
                 RunnerInput::Time => {}
             }
+            self.assert_lease_is_valid(checked_at, lease_before);
             self.start_due();
             self.stop_alone();
             self.send_due_observations();
@@ -309,6 +312,28 @@ impl<P: Processes> Runner<P> {
         let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
         let starts = starts.filter(|_| self.record.is_saved());
         starts.into_iter().fold(beat_at.min(check), Instant::min)
+    }
+
+    /// When the lease of the current session ends, if the runner has a session.
+    fn lease_end(&self) -> Option<BootTime> {
+        match &self.state {
+            SessionState::Held(session) => Some(session.lease.end()),
+            SessionState::Asking(_) => None,
+        }
+    }
+
+    /// Checks the lease after an input was handled, and before any run starts. `before` is its end before that input.
+    ///
+    /// The process may be paused at any moment, so the lease is only known to have been running at `checked_at`. The
+    /// guard refuses a start that arrives too late.
+    fn assert_lease_is_valid(&self, checked_at: BootTime, before: Option<BootTime>) {
+        let Some(end) = self.lease_end() else { return };
+        debug_assert!(checked_at < end, "the runner must not act under a session whose lease has ended");
+        debug_assert!(before <= Some(end), "the end of a lease must never move back within a session");
+        debug_assert!(
+            end <= self.processes.now().plus(self.times.lease),
+            "a lease must count from a request or a beat that was already sent"
+        );
     }
 
     fn holds(&self, id: SessionId) -> bool {

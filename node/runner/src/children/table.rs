@@ -414,6 +414,10 @@ impl RunTable {
 
     fn started(&mut self, incarnation: Incarnation, pid: u32, reaper: u32) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        debug_assert!(
+            run.process.is_none() && run.end.is_none(),
+            "run {incarnation} must get at most one process for each start order"
+        );
         let at = Instant::now();
         run.process = Some(MainProcess { pid, reaper, started: at });
         // A worker reports its readiness itself.

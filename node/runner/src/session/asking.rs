@@ -167,6 +167,10 @@ impl<P: Processes> Runner<P> {
         self.refusal = None;
         let (runs, adoption) = std::mem::take(&mut self.survivors).hand_over();
         self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.times, lease, runs, adoption)));
+        debug_assert!(
+            self.own_sessions().iter().all(|session| self.record.sessions().contains(session)),
+            "the record must name every session that may still have processes"
+        );
         self.report_adoption();
         self.beat();
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_node_guard::FENCE_MARGIN;
 use pando_node_guard::messages::FromGuard;
 use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
@@ -19,7 +20,11 @@ impl<P: Processes> Runner<P> {
         match event {
             ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
             ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
-            ChildEvent::Guard(FromGuard::Renewed { session, .. }) if self.holds(*session) => {
+            ChildEvent::Guard(FromGuard::Renewed { session, kill_at }) if self.holds(*session) => {
+                debug_assert!(
+                    self.lease_end().is_some_and(|end| *kill_at <= end.minus(FENCE_MARGIN)),
+                    "the guard's kill time for {session} must lie before the end of the lease by the fence margin"
+                );
                 self.guard.settled_kill_time();
             }
             ChildEvent::Guard(FromGuard::Fenced { session }) if self.holds(*session) => {

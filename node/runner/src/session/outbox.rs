@@ -40,6 +40,10 @@ struct SentObservation {
 impl Outbox {
     /// Numbers and stores an observation that the caller sends at `now`.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
+        debug_assert!(
+            self.waiting.front().is_none_or(|oldest| oldest.number + self.waiting.len() as u64 == self.last + 1),
+            "the numbers of the unconfirmed observations must rise one by one, up to the newest"
+        );
         self.last += 1;
         self.waiting.push_back(SentObservation {
             number: self.last,

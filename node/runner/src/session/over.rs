@@ -74,6 +74,10 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
         let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else { return };
+        debug_assert!(
+            session.outbox.held_until().is_none(),
+            "observations must be sent in the order of their numbers, so none may be delayed during an adoption"
+        );
         for (at, observation) in adoption.take_reports(&self.lingering).into_iter().enumerate() {
             let (number, observation) = session.outbox.push(observation, now);
             if at == 0 {

@@ -200,6 +200,7 @@ impl SessionRuns {
                     .start
                     .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
             {
+                debug_assert!(held.state == Local::Waiting, "run {number} may start only while it waits for its start");
                 held.state = Local::Running;
                 due.push(wanted);
             }

@@ -95,6 +95,7 @@ impl SurvivingRuns {
     /// Passes the runs to a new session, with the adoption that it must report.
     pub fn hand_over(self) -> (SessionRuns, Option<Adoption>) {
         if self.sessions.is_empty() {
+            debug_assert!(self.runs.is_empty(), "a run passes to a new session only through an adoption");
             return (self.runs, None);
         }
         let runs = self.runs.listed();
