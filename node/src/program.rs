@@ -4,6 +4,7 @@
 mod backup;
 mod setup;
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -55,7 +56,7 @@ pub fn main(rules: u32) -> ExitCode {
             _ = writeln!(io::stdout(), "pando-node {}", builds::own(rules).name);
             ExitCode::SUCCESS
         }
-        Some("check") => check(environment::parse(&Vec::from_iter(std::iter::once(program).chain(words)), warn), rules),
+        Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(words)), rules),
         Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words))),
         Some("setup") => ended(setup::SetupArguments::parse_from(std::iter::once(program).chain(words)).run()),
         Some("run") => {
@@ -90,7 +91,14 @@ fn complain(why: &str) {
 }
 
 /// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
-fn check(arguments: Arguments, rules: u32) -> ExitCode {
+fn check(words: &[OsString], rules: u32) -> ExitCode {
+    let shows_warnings = std::env::var_os(program_switch::CHECK_WITHOUT_WARNINGS).is_none();
+    let warn = |warning| {
+        if shows_warnings {
+            warn(warning);
+        }
+    };
+    let arguments: Arguments = environment::parse(words, warn);
     let checked = || {
         let config = arguments.check()?;
         crate::resources::own_identity(&config)?;

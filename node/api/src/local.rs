@@ -12,7 +12,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
 
-/// Why [`LocalChildren::reload`] sends no signal.
+/// Why [`LocalChildren::reload`] sends no signal. The voter that asked compares this text only to word its refusal.
 pub const CANNOT_RELOAD: &str =
     "does not handle SIGHUP, so it was not signalled: set its reload_signal, or use `pando restart`";
 

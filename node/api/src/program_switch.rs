@@ -15,6 +15,9 @@ use tokio::sync::Notify;
 
 /// The installed program has this long to check the node's settings.
 pub const CHECK_LIMIT: Duration = Duration::from_secs(5);
+/// If this variable is set, `pando-node check` prints no warnings, so its first line on standard error is the error.
+/// It is no flag, because an older build would refuse an unknown flag.
+pub const CHECK_WITHOUT_WARNINGS: &str = "PANDO_CHECK_WITHOUT_WARNINGS";
 
 /// Whether a node is about to stop, and whether it then switches programs. Clones share that.
 #[derive(Debug, Clone, Default)]
@@ -115,13 +118,15 @@ pub fn switch_if_wanted(next: AfterShutdown, open_files: Rlimit, flush_log: fn()
 
 async fn check_installed(running: &Build) -> Result<Build, String> {
     let mut command = tokio::process::Command::from(installed("check"));
+    command.env(CHECK_WITHOUT_WARNINGS, "1");
     let checked = tokio::time::timeout(CHECK_LIMIT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = checked
         .map_err(|_| format!("did not answer within {CHECK_LIMIT:?}: try again"))?
         .map_err(|error| format!("cannot be started: {error}; install it again"))?;
     let Some(build) = serde_json::from_slice::<Build>(&output.stdout).ok().filter(|_| output.status.success()) else {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let reason = said.lines().find(|line| !line.contains("warning:")).unwrap_or("no message");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        // Older builds do not know the variable, and print their warnings before the error.
+        let reason = stderr.lines().find(|line| !line.starts_with("pando-node: warning: ")).unwrap_or("no message");
         return Err(format!("is older or damaged, or refuses the node's settings ({}): {reason}", output.status));
     };
     if build.rules < running.rules {

@@ -9,20 +9,37 @@ use clap::{Arg, Command, Parser};
 
 /// Parses the command line and the environment, or exits with a usage error. Calls `warn` for each ignored variable.
 pub fn parse<T: Parser>(words: &[OsString], warn: impl Fn(String)) -> T {
-    let mut command = T::command().mut_args(|flag| match flag.get_env() {
-        // The flag is `--label`, so people also name the variable in the singular.
-        Some(name) if name == "PANDO_NODE_LABELS" && !is_set(name) && is_set(LABEL.as_ref()) => flag.env(LABEL),
-        // Compose files pass empty variables for values that were not given.
-        Some(name) if env::var_os(name).is_some() && !is_set(name) => flag.env(None),
-        _ => flag,
-    });
-    for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PANDO_NODE_")) {
-        if is_set(&name) && !command.get_arguments().any(|flag| flag.get_env() == Some(&name)) {
-            warn(format!("{} is ignored: `pando-node run --help` lists the variables of a node", name.display()));
-        }
-    }
+    let variables: Vec<_> = env::vars_os().collect();
+    ignored_variables::<T>(&variables).into_iter().for_each(warn);
+    let mut command = command_for::<T>(&variables);
     let parsed = command.try_get_matches_from_mut(words).and_then(|matches| T::from_arg_matches(&matches));
     parsed.unwrap_or_else(|error| exit(&with_variables(error, &command, words)))
+}
+
+/// Returns a warning for each `PANDO_NODE_*` variable in `variables` that has a value, but that no flag reads.
+pub fn ignored_variables<T: Parser>(variables: &[(OsString, OsString)]) -> Vec<String> {
+    let command = command_for::<T>(variables);
+    let is_read = |name: &OsStr| command.get_arguments().any(|flag| flag.get_env() == Some(name));
+    variables
+        .iter()
+        .filter(|(name, value)| name.to_string_lossy().starts_with("PANDO_NODE_") && !is_blank(value) && !is_read(name))
+        .map(|(name, _)| {
+            format!("{} is ignored: `pando-node run --help` lists the variables of a node", name.display())
+        })
+        .collect()
+}
+
+/// The flags of `T`, each with the variable that it reads in the environment `variables`.
+fn command_for<T: Parser>(variables: &[(OsString, OsString)]) -> Command {
+    let value_of = |name: &OsStr| variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_os_str());
+    let has_value = |name: &OsStr| value_of(name).is_some_and(|value| !is_blank(value));
+    T::command().mut_args(|flag| match flag.get_env() {
+        // The flag is `--label`, so people also name the variable in the singular.
+        Some(name) if name == "PANDO_NODE_LABELS" && !has_value(name) && has_value(LABEL.as_ref()) => flag.env(LABEL),
+        // Compose files pass empty variables for values that were not given.
+        Some(name) if value_of(name).is_some_and(is_blank) => flag.env(None),
+        _ => flag,
+    })
 }
 
 #[expect(clippy::disallowed_methods, reason = "before a node starts")]
@@ -40,7 +57,11 @@ fn exit(error: &clap::Error) -> ! {
 const LABEL: &str = "PANDO_NODE_LABEL";
 
 fn is_set(variable: &OsStr) -> bool {
-    env::var_os(variable).is_some_and(|value| !value.to_string_lossy().trim().is_empty())
+    env::var_os(variable).is_some_and(|value| !is_blank(&value))
+}
+
+fn is_blank(value: &OsStr) -> bool {
+    value.to_string_lossy().trim().is_empty()
 }
 
 /// Adds the variable to each flag that the error names, unless the flag was given on the command line.
@@ -71,4 +92,23 @@ pub fn name_variables<T: Parser>(message: String) -> String {
         }
         _ => message,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Arguments;
+
+    fn ignored(variables: &[(&str, &str)]) -> usize {
+        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
+        ignored_variables::<Arguments>(&variables).len()
+    }
+
+    #[test]
+    fn a_variable_is_ignored_if_it_has_a_value_and_no_flag_reads_it() {
+        assert_eq!(ignored(&[("PANDO_NODE_SLOT", "5")]), 1);
+        assert_eq!(ignored(&[("PANDO_NODE_SLOTS", "5"), ("PANDO_NODE_SLOT", " "), ("HOME", "/")]), 0);
+        assert_eq!(ignored(&[("PANDO_NODE_LABEL", "a=b"), ("PANDO_NODE_LABELS", "")]), 0);
+        assert_eq!(ignored(&[("PANDO_NODE_LABEL", "a=b"), ("PANDO_NODE_LABELS", "c=d")]), 1);
+    }
 }

@@ -11,7 +11,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
 const SAME_REQUEST: Duration = Duration::from_millis(250);
-const UPGRADE: &str = "an upgrade";
 
 /// The requests to shut down.
 pub struct StopRequests {
@@ -28,15 +27,15 @@ impl StopRequests {
         let listener = tokio::spawn(async move {
             let mut last: Option<Instant> = None;
             loop {
-                let why = tokio::select! {
+                let (why, is_upgrade) = tokio::select! {
                     biased;
-                    Some(signal) = signals.next() => signal,
-                    () = closed(&mut stdin) => "standard input was closed",
-                    () = upgrade.requested(), if last.is_none() => UPGRADE,
+                    Some(signal) = signals.next() => (signal, false),
+                    () = closed(&mut stdin) => ("standard input was closed", false),
+                    () = upgrade.requested(), if last.is_none() => ("an upgrade", true),
                 };
                 upgrade.announce().confirm();
                 // A signal during an upgrade lets the orderly shutdown finish, and the node then exits.
-                if why != UPGRADE && upgrade.cancel() {
+                if !is_upgrade && upgrade.cancel() {
                     last = Some(Instant::now());
                 }
                 if last.is_none_or(|last| last.elapsed() >= SAME_REQUEST) {

@@ -1,5 +1,7 @@
 //! `pando-node setup`: installs the identity and the settings from a file of `pando setup`, and starts the service.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
@@ -13,6 +15,8 @@ use pando_protocol::client::node_file::{MAX_NODE_FILE, NodeFile, setting};
 use pando_protocol::replace::FileReplacement;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+
+use crate::config::{Arguments, environment};
 
 const SERVICE: &str = "pando-node";
 /// The user of the service, as the packages create it.
@@ -119,21 +123,25 @@ fn merged(old: &str, new: &[(String, String)]) -> String {
     text
 }
 
-/// Lets this program check the settings as the service will see them.
+/// Lets this program check the settings as the service will see them. A node only warns about an unknown
+/// variable, but the setup refuses it.
 fn check(node: &NodeFile, settings: &str) -> Result<()> {
+    // If a variable has several lines, the last one counts.
+    let variables: BTreeMap<OsString, OsString> =
+        settings.lines().filter_map(setting).map(|(name, value)| (name.into(), value.into())).collect();
+    let variables = Vec::from_iter(variables);
+    if let Some(warning) = environment::ignored_variables::<Arguments>(&variables).first() {
+        bail!("{warning}");
+    }
     let folder = tempfile::tempdir()?;
     write_identity(&folder.path().join("identity"), node)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("check").env_clear().envs(settings.lines().filter_map(setting));
+    command.arg("check").env_clear().envs(variables);
     let checked =
         command.arg("--data").arg(folder.path()).arg("--identity").arg(folder.path().join("identity")).output()?;
-    let complaint = String::from_utf8_lossy(&checked.stderr);
-    let complaint = complaint.lines().next().unwrap_or_default().trim_start_matches("pando-node: ");
-    ensure!(
-        checked.status.success() && !complaint.contains("is ignored"),
-        "{}",
-        complaint.trim_start_matches("warning: ")
-    );
+    let stderr = String::from_utf8_lossy(&checked.stderr);
+    let reason = stderr.lines().next().unwrap_or_default().trim_start_matches("pando-node: ");
+    ensure!(checked.status.success(), "{reason}");
     Ok(())
 }
 
