@@ -28,15 +28,12 @@ use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeR
 use tokio::time::{Instant, timeout};
 
 pub use self::deploys::is_too_old;
-pub use self::mail::SendMode;
+pub use self::mail::{SendMode, SomeLetters};
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
-use crate::human;
 use crate::output::OutputFormat;
-use crate::stderr;
 use crate::terminal::ProgressLine;
-
-pub use self::mail::SomeLetters;
+use crate::{human, stderr};
 
 /// How long a call may take, an election and the search for the leader included.
 pub const CALL_LIMIT: Duration = Duration::from_secs(10);
@@ -75,11 +72,11 @@ impl Reading {
             return Ok(());
         }
         if self.stale {
-            stderr::say(format_args!("view of {}, {} old", view.answered_by, human::millis(view.age_ms)));
+            stderr::eprint_message(format_args!("view of {}, {} old", view.answered_by, human::millis(view.age_ms)));
             return Ok(());
         }
-        stderr::say(unconfirmed(view));
-        Err(Failure::said(Code::Unreached))
+        stderr::eprint_message(unconfirmed(view));
+        Err(Failure::already_reported(Code::Unreached))
     }
 }
 
@@ -460,14 +457,14 @@ impl Connection {
         match self.client.call_patiently(Call::Read { query, freshness }, CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Found { found, view } => match take(found) {
                 Some(value) => Ok(Read { value, view }),
-                None => Err(another_question()),
+                None => Err(mismatched_answer()),
             },
             other => Err(unexpected(&other)),
         }
     }
 }
 
-fn another_question() -> Failure {
+fn mismatched_answer() -> Failure {
     Failure::failed(anyhow!("the node's answer does not match the request: {VERSIONS}"))
 }
 

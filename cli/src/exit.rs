@@ -64,7 +64,7 @@ impl Failure {
     }
 
     /// It ends with `code`, and everything was said already.
-    pub fn said(code: Code) -> Self {
+    pub fn already_reported(code: Code) -> Self {
         Self { code: Some(code), error: None }
     }
 
@@ -90,7 +90,7 @@ impl Failure {
     /// Says what is to be said, and gives the exit code of the program.
     pub fn report(self) -> ExitCode {
         if let Some(error) = self.error {
-            stderr::say(format_args!("pando: {error:#}"));
+            stderr::eprint_message(format_args!("pando: {error:#}"));
         }
         self.code.map_or(ExitCode::SUCCESS, |code| ExitCode::from(code as u8))
     }

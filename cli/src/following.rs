@@ -11,11 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::stderr;
-use crate::{human, output};
+use crate::{human, output, stderr};
 
 /// How long a broken stream is begun again before the command gives up: several elections.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// Items that have arrived together are printed together, up to so many bytes.
 const PRINTED_AT_ONCE: usize = 64 << 10;
 /// A stream that lasts so long was working, even if it had nothing to send.
@@ -42,11 +41,11 @@ pub async fn run(
     mut call: impl FnMut(bool) -> Call,
     mut take: impl FnMut(Item) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
-    let mut heard = Instant::now();
+    let mut last_received = Instant::now();
     let mut again = false;
     let mut has_warned = false;
     loop {
-        let end = once(connection, call(again), &mut heard, &mut |item| {
+        let end = once(connection, call(again), &mut last_received, &mut |item| {
             has_warned = false;
             take(item)
         })
@@ -54,7 +53,7 @@ pub async fn run(
         // A busy node has sent nothing, so the same question is asked again.
         if follow
             && matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::Busy { .. })))
-            && heard.elapsed() <= PATIENCE
+            && last_received.elapsed() <= RECONNECT_LIMIT
         {
             sleep(PAUSE).await;
             continue;
@@ -62,19 +61,21 @@ pub async fn run(
         let why = match end {
             StreamEnd::Finished if !follow => return Ok(()),
             StreamEnd::Finished => "the node closed the stream".into(),
-            StreamEnd::Broke(error) if !follow || !is_temporary(&error) || heard.elapsed() > PATIENCE => {
+            StreamEnd::Broke(error)
+                if !follow || !is_temporary(&error) || last_received.elapsed() > RECONNECT_LIMIT =>
+            {
                 return Err(error.into());
             }
             StreamEnd::Broke(error) => format!("{:#}", anyhow!(error)),
         };
-        if heard.elapsed() > PATIENCE {
+        if last_received.elapsed() > RECONNECT_LIMIT {
             return Err(Failure::unreached(anyhow!(
                 "no node could be followed for {}: {why}",
-                human::duration(PATIENCE)
+                human::duration(RECONNECT_LIMIT)
             )));
         }
         if !std::mem::replace(&mut has_warned, true) {
-            stderr::say("pando: lost the connection to the node; continuing with another node");
+            stderr::eprint_message("pando: lost the connection to the node; continuing with another node");
         }
         again = true;
         sleep(PAUSE).await;
@@ -84,7 +85,7 @@ pub async fn run(
 async fn once(
     connection: &Connection,
     call: Call,
-    heard: &mut Instant,
+    last_received: &mut Instant,
     take: &mut impl FnMut(Item) -> Result<String, Failure>,
 ) -> Result<StreamEnd, Failure> {
     let mut items = match connection.stream(call).await {
@@ -106,12 +107,12 @@ async fn once(
             None => items.next().await,
         };
         if matches!(item, Ok(Some(_))) || opened.elapsed() >= WORKING {
-            *heard = Instant::now();
+            *last_received = Instant::now();
         }
         match item {
             Ok(Some(Item::Failed(rejection))) => return Ok(StreamEnd::Broke(ClientError::Refused(rejection))),
             Ok(Some(Item::Note(note))) => {
-                tokio::task::spawn_blocking(move || stderr::say(format_args!("pando: {note}")))
+                tokio::task::spawn_blocking(move || stderr::eprint_message(format_args!("pando: {note}")))
                     .await
                     .map_err(Failure::failed)?;
             }

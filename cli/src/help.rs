@@ -53,15 +53,16 @@ pub fn complete(mut command: Command) -> Command {
     }
     for (name, examples) in EXAMPLES {
         let lines: Vec<_> = examples.iter().map(|words| format!("  pando {name} {words}")).collect();
-        command = command.mut_subcommand(name, |verb| verb.after_help(format!("Examples:\n{}", lines.join("\n"))));
+        command = command
+            .mut_subcommand(name, |subcommand| subcommand.after_help(format!("Examples:\n{}", lines.join("\n"))));
     }
     let end = "Options:\n{options}\n\n`pando help COMMAND` explains a command.";
     command.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{end}"))
 }
 
-fn entry(verb: &Command) -> String {
-    let (mut text, mut width) = (format!("  {:<1$}", verb.get_name(), NAME_WIDTH - 3), 0);
-    for word in verb.get_about().unwrap_or_default().to_string().split(' ') {
+fn entry(subcommand: &Command) -> String {
+    let (mut text, mut width) = (format!("  {:<1$}", subcommand.get_name(), NAME_WIDTH - 3), 0);
+    for word in subcommand.get_about().unwrap_or_default().to_string().split(' ') {
         if width + word.len() > TEXT_WIDTH {
             text += &format!("\n{:1$}", "", NAME_WIDTH - 1);
             width = 0;

@@ -62,7 +62,7 @@ pub fn attempts(attempts: &[AttemptRow], left_out: u32, now: u64, colour: bool) 
     }
     text.push_str(&format!("\n{}\n", Style::Dim.paint("attempts, the oldest first", colour)));
     for attempt in attempts {
-        text.push_str(&story(attempt, now));
+        text.push_str(&describe_attempt(attempt, now));
     }
     if left_out > 0 {
         let left_out = human::count(u64::from(left_out), "attempt");
@@ -73,7 +73,7 @@ pub fn attempts(attempts: &[AttemptRow], left_out: u32, now: u64, colour: bool) 
     text
 }
 
-fn story(attempt: &AttemptRow, now: u64) -> String {
+fn describe_attempt(attempt: &AttemptRow, now: u64) -> String {
     let AttemptRow { life, worker, node, incarnation, began, ended, how, class: _, why, stderr, charged, payer } =
         attempt;
     let how = match how {

@@ -36,7 +36,7 @@ pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> 
         let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
         for Move { path, from, to } in together {
             if nodes.get(path) == Some(&Some(from)) {
-                stderr::say(format_args!(
+                stderr::eprint_message(format_args!(
                     "pando: warning: {path} stays on {from}, because {to} could not take it or get its files: see \
                      `pando explain {path}`"
                 ));

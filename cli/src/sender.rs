@@ -69,7 +69,7 @@ impl Sender<'_> {
     pub async fn send(self, to: &Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Result<Receipt, Failure> {
         Ok(match self {
             Self::Cluster(connection) => {
-                connection.send(to, messages, SendMode::Tell(when), LONGEST_CALL).await?.into()
+                connection.send(to, messages, SendMode::Send(when), LONGEST_CALL).await?.into()
             }
             Self::OwnNode(node) => node.send_all(to.as_str(), messages, when).await?.into(),
         })
@@ -82,7 +82,7 @@ impl Sender<'_> {
     pub async fn send_one(self, to: &Path, message: NewMessage, when: Option<SendTime>) -> Result<Receipt, Failure> {
         match self {
             Self::Cluster(connection) => {
-                Ok(connection.send_one(to, message, SendMode::Tell(when), LONGEST_CALL).await?.into())
+                Ok(connection.send_one(to, message, SendMode::Send(when), LONGEST_CALL).await?.into())
             }
             Self::OwnNode(_) => self.send(to, vec![message], when).await,
         }

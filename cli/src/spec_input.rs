@@ -47,11 +47,11 @@ impl SpecInput {
         };
         // Each line begins with the place of its mistake, which editors understand.
         let sources = read.map_err(|error| {
-            stderr::say_lines(&format!("{:#}", anyhow::Error::new(error)));
-            Failure::said(Code::Usage)
+            stderr::eprint_lines(&format!("{:#}", anyhow::Error::new(error)));
+            Failure::already_reported(Code::Usage)
         })?;
         for warning in sources.bundle.warnings().iter().map(sentences::warning) {
-            stderr::say(format_args!("pando: warning: {warning}"));
+            stderr::eprint_message(format_args!("pando: warning: {warning}"));
         }
         Ok(sources)
     }
@@ -64,7 +64,7 @@ impl SpecInput {
 pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
     if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
         sources.leave_out_empty_folders();
-        stderr::say(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));
+        stderr::eprint_message(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));
     }
     Ok(())
 }
@@ -96,14 +96,14 @@ pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
     let mut known: BTreeSet<&str> = labels.filter_map(|label| label.split('=').next()).collect();
     for (path, process) in processes {
         if let Some(key) = process.place.spread.as_ref().filter(|key| known.insert(key)) {
-            stderr::say(format_args!(
+            stderr::eprint_message(format_args!(
                 "pando: warning: {path}: no node has the label {key:?}, so place.spread does nothing: start the nodes \
                  with --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
             ));
         }
         let matches = |node: &NodeRow| process.place.require.iter().all(|one| node.labels.contains(&one.to_string()));
         if process.on_every_node && !nodes.value.iter().any(matches) {
-            stderr::say(format_args!(
+            stderr::eprint_message(format_args!(
                 "pando: warning: {path} runs nowhere, because no node has the labels of its place.require: `pando \
                  node ls` shows the labels"
             ));

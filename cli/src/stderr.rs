@@ -6,12 +6,12 @@ use std::io::{self, Write};
 use pando_protocol::safe_text;
 
 /// Prints one message. Its further lines are shown as a quotation, so that they cannot pass for other messages.
-pub fn say(what: impl fmt::Display) {
-    say_lines(&what.to_string().trim_end().replace('\n', "\n  │ "));
+pub fn eprint_message(what: impl fmt::Display) {
+    eprint_lines(&what.to_string().trim_end().replace('\n', "\n  │ "));
 }
 
 /// Prints lines that Pando has laid out itself, without control characters.
-pub fn say_lines(text: &str) {
+pub fn eprint_lines(text: &str) {
     let _ = writeln!(io::stderr(), "{}", safe_text::lines(text, false));
 }
 

@@ -99,9 +99,9 @@ impl Picture {
 /// The text cut to `rows` and `columns`, with how many lines that gives: one row is left for the cursor, and what does not fit
 /// is counted in the last line.
 fn fit(text: &str, rows: usize, columns: usize) -> (String, usize) {
-    let room = rows.saturating_sub(1).max(2);
+    let available = rows.saturating_sub(1).max(2);
     let all: Vec<&str> = text.lines().collect();
-    let shown = if all.len() > room { room - 1 } else { all.len() };
+    let shown = if all.len() > available { available - 1 } else { all.len() };
     let mut frame: String = all[..shown].iter().map(|line| clip(line, columns) + "\n").collect();
     if shown < all.len() {
         frame.push_str(&format!("… {} more lines\n", all.len() - shown));

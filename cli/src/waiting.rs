@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::connection::{Connection, Read, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
-use crate::stderr::say;
+use crate::stderr::eprint_message;
 use crate::terminal::ProgressLine;
 
 /// Pause between two questions: short beside what a person notices, long beside what an answer costs.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The first look may take this long even where the limit is shorter: a limit of zero asks how it is now.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const FIRST_POLL_LIMIT: Duration = Duration::from_secs(1);
 
 /// Without a terminal, the first line of progress is printed after this time. The pauses then double.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
@@ -45,16 +45,16 @@ pub async fn until<T>(
     what: &str,
     started: Instant,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Result<WaitProgress<T>, Failure>,
+    mut poll: impl AsyncFnMut() -> Result<WaitProgress<T>, Failure>,
 ) -> Result<T, Failure> {
     let mut deadline = started + limit;
-    let first_deadline = Instant::now() + FIRST_LOOK;
+    let first_deadline = Instant::now() + FIRST_POLL_LIMIT;
     let mut progress = ProgressLine::new();
     let mut next_report = FIRST_REPORT;
     let mut code = Code::Unreached;
     let mut last_seen = "no answer yet".to_owned();
     loop {
-        match timeout_at(deadline.max(first_deadline), look()).await {
+        match timeout_at(deadline.max(first_deadline), poll()).await {
             Ok(Ok(WaitProgress::There(value))) => return Ok(value),
             Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
             Ok(Ok(WaitProgress::UnderWay(seen))) => {
@@ -75,7 +75,7 @@ pub async fn until<T>(
         progress.show(&line);
         if !progress.is_visible() && started.elapsed() >= next_report {
             next_report = started.elapsed() * 2;
-            say(format_args!("pando: {line}"));
+            eprint_message(format_args!("pando: {line}"));
         }
         sleep_until(Instant::now() + PAUSE).await;
     }
@@ -218,12 +218,12 @@ mod tests {
     #[test]
     fn a_tree_counts_as_whole_only_when_it_stays_so() {
         let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
-        let mut look = |at, ready| judge(&mut shop, Duration::from_millis(at), settled(ready, None)).unwrap();
-        assert!(matches!(look(0, 2), WaitProgress::NotYet(_)));
-        assert!(matches!(look(400, 1), WaitProgress::NotYet(_)), "it crashed");
-        assert!(matches!(look(500, 2), WaitProgress::NotYet(_)));
-        assert!(matches!(look(999, 2), WaitProgress::NotYet(_)));
-        assert!(matches!(look(1_000, 2), WaitProgress::There(_)));
+        let mut poll = |at, ready| judge(&mut shop, Duration::from_millis(at), settled(ready, None)).unwrap();
+        assert!(matches!(poll(0, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(poll(400, 1), WaitProgress::NotYet(_)), "it crashed");
+        assert!(matches!(poll(500, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(poll(999, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(poll(1_000, 2), WaitProgress::There(_)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -49,7 +49,7 @@ async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_w
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/golden");
     let mut golden = Golden::open(&root);
     raft_messages(&mut golden);
-    words_between_nodes(&mut golden);
+    messages_between_nodes(&mut golden);
     payloads(&mut golden);
     log_file(&mut golden).await;
     snapshot_file(&mut golden);
@@ -126,7 +126,7 @@ fn raft_messages(golden: &mut Golden) {
     golden.values("RaftAnswer", &answers);
 }
 
-fn words_between_nodes(golden: &mut Golden) {
+fn messages_between_nodes(golden: &mut Golden) {
     let task =
         |step| PeerCall::Task(TaskCall::new("/t/a".parse().unwrap(), "n1".parse().unwrap(), Incarnation(4), step));
     let path: pando_protocol::ids::Path = "/shop/web".parse().unwrap();

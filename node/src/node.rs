@@ -34,7 +34,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
+use self::obituary::{keep_guard_updated, obituary_limit, obituary_recipients};
 use crate::config::Config;
 use crate::host::{Host, Linux};
 use crate::resources::{FolderClaim, Resources};
@@ -285,7 +285,8 @@ impl RunnerParts {
         let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
         let (children, events) = launch_children(resources, lock, mark, node_socket).await?;
-        let telling = tell_guard(children.clone(), config.name.clone(), directory.clone(), peers.affiliation().clone());
+        let telling =
+            keep_guard_updated(children.clone(), config.name.clone(), directory.clone(), peers.affiliation().clone());
         tasks.spawn(until_stopped(stop, telling));
         let own_voter = sessions.map(|(control, lease_task)| OwnVoter {
             name: config.name.clone(),
@@ -323,7 +324,7 @@ async fn launch_children(
     let data = config.data.canonicalize().context("cannot resolve the path of the data folder")?;
     let mut options = ChildOptions::new(config.name.clone(), data, mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
-    options.voters = voters_to_tell(&config.name, directory, None);
+    options.voters = obituary_recipients(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);
     options.node_socket = node_socket;
     options.traces = traces.clone();

@@ -41,13 +41,13 @@ pando-node sweep DATA       kills the processes that a dead node left behind; ru
 /// to which a node goes: that of this build, but for tests of upgrades.
 pub fn main(rules: u32) -> ExitCode {
     // Guard and launcher fork, so they begin before any thread, runtime or logger exists.
-    let mut words = std::env::args_os();
-    let program = words.next().unwrap_or_default();
-    match words.next().as_deref().and_then(|word| word.to_str()) {
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
+    match args.next().as_deref().and_then(|arg| arg.to_str()) {
         Some("guard") => guard::main(&mut host::report_death),
-        Some("sweep") => guard::sentinel::main(words.next().unwrap_or_default().as_ref()),
-        Some("container") => guard::container::main(words),
-        Some("launch") => launcher::main(words),
+        Some("sweep") => guard::sentinel::main(args.next().unwrap_or_default().as_ref()),
+        Some("container") => guard::container::main(args),
+        Some("launch") => launcher::main(args),
         Some("--help" | "-h" | "help") => {
             _ = io::stdout().write_all(HELP.as_bytes());
             ExitCode::SUCCESS
@@ -56,21 +56,21 @@ pub fn main(rules: u32) -> ExitCode {
             _ = writeln!(io::stdout(), "pando-node {}", builds::own(rules).name);
             ExitCode::SUCCESS
         }
-        Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(words)), rules),
-        Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words))),
-        Some("setup") => ended(setup::SetupArguments::parse_from(std::iter::once(program).chain(words)).run()),
+        Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(args)), rules),
+        Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(args))),
+        Some("setup") => ended(setup::SetupArguments::parse_from(std::iter::once(program).chain(args)).run()),
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
                 systemd::notify(&format!("STATUS={advice}"));
-                complain(&advice);
+                print_error(&advice);
                 return ExitCode::from(NOT_SET_UP);
             }
-            let words: Vec<_> = std::iter::once(program).chain(words).collect();
-            run(environment::parse(&words, warn), rules)
+            let args: Vec<_> = std::iter::once(program).chain(args).collect();
+            run(environment::parse(&args, warn), rules)
         }
         other => {
-            let why = match other.filter(|word| !word.starts_with('-')) {
-                Some(word) => format!("unknown command {word:?}"),
+            let why = match other.filter(|arg| !arg.starts_with('-')) {
+                Some(arg) => format!("unknown command {arg:?}"),
                 None => "the command is missing".into(),
             };
             _ = write!(
@@ -86,19 +86,19 @@ fn warn(what: String) {
     _ = writeln!(io::stderr(), "{}pando-node: warning: {what}", journal::priority(Level::WARN));
 }
 
-fn complain(why: &str) {
+fn print_error(why: &str) {
     _ = writeln!(io::stderr(), "{}pando-node: {why}", journal::priority(Level::ERROR));
 }
 
 /// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
-fn check(words: &[OsString], rules: u32) -> ExitCode {
+fn check(args: &[OsString], rules: u32) -> ExitCode {
     let shows_warnings = std::env::var_os(program_switch::CHECK_WITHOUT_WARNINGS).is_none();
     let warn = |warning| {
         if shows_warnings {
             warn(warning);
         }
     };
-    let arguments: Arguments = environment::parse(words, warn);
+    let arguments: Arguments = environment::parse(args, warn);
     let checked = || {
         let config = arguments.check()?;
         crate::resources::own_identity(&config)?;
@@ -125,7 +125,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
         Err(error) => {
-            complain(&environment::name_variables::<Arguments>(error.to_string()));
+            print_error(&environment::name_variables::<Arguments>(error.to_string()));
             return ExitCode::from(USAGE);
         }
     };
@@ -148,7 +148,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             let why = format!("{error:#}");
             tracing::error!(why, "the node ends");
             logging::flush();
-            complain(&why);
+            print_error(&why);
             ExitCode::from(if pando_node_host::restart::is_restart_forbidden() { USAGE } else { START_AGAIN })
         }
     }

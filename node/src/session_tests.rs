@@ -27,7 +27,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (_voters, mut heard, _tasks) =
+    let (_voters, mut received, _tasks) =
         connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
@@ -43,19 +43,19 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
         Wanted { path, incarnation, after: None, delay: Duration::ZERO, spec }
     });
     let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number), stop: None });
-    let word = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
-    let (say, said) = mpsc::channel(1);
-    tokio::spawn(stream::write(session.writer, said));
+    let message = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(stream::write(session.writer, receiver));
     for _ in 0..2 {
-        say.send(word.clone()).await.unwrap();
+        sender.send(message.clone()).await.unwrap();
         let next = async {
             loop {
-                if let Heard::Message(_, word) = heard.recv().await.expect("a word") {
-                    return word;
+                if let Heard::Message(_, message) = received.recv().await.expect("a word") {
+                    return message;
                 }
             }
         };
-        assert_eq!(timeout(LIMIT, next).await.expect("it is told"), word);
+        assert_eq!(timeout(LIMIT, next).await.expect("it is told"), message);
     }
     stop.cancel();
 }

@@ -109,7 +109,7 @@ impl ControlPlane {
                 ended = follow => ended,
             }
         };
-        parts.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail));
+        parts.spawn(run_vital_tasks(raft.clone(), peers.clone(), beginning, retention, follow, fail));
         let tasks = parts.tasks;
         let (own, directory, rules) = (config.name.clone(), directory.clone(), config.offered_rules());
         let service =
@@ -295,12 +295,12 @@ fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
         joins: config.joins,
         advertise: config.advertise.clone(),
         evidence: evidence.clone(),
-        listens: LISTENS.max(config.times.heartbeat * 4),
+        listens: DISCOVERY_TIME.max(config.times.heartbeat * 4),
     }
 }
 
 /// The tasks whose end is the end of the process: what follows Raft's core, the beginning of the cluster, and the bounds of the log.
-async fn watch_over(
+async fn run_vital_tasks(
     raft: Raft,
     peers: Peers,
     beginning: bootstrap::Beginning,
@@ -348,7 +348,7 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) 
 const CAPACITY_LIMIT: Duration = Duration::from_secs(1);
 /// The only configured voter listens this long for a cluster that exists before it begins one: members dial several times in
 /// it.
-const LISTENS: Duration = Duration::from_secs(1);
+const DISCOVERY_TIME: Duration = Duration::from_secs(1);
 /// A transfer has this long to come true.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 /// The reason for the end of a task is told within this.

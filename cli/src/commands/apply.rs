@@ -80,7 +80,7 @@ impl ApplyCommand {
         let is_new =
             |path: &Path| changed.differences.iter().any(|one| one.path == *path && one.what == DifferenceKind::Added);
         for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
-            stderr::say(format_args!("pando: warning: {text}"));
+            stderr::eprint_message(format_args!("pando: warning: {text}"));
         }
         if !self.wait {
             return Ok(());

@@ -13,7 +13,7 @@ use pando_protocol::message::Asked;
 use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::commands::send::what::{self, Labels};
+use crate::commands::send::content::{self, Labels};
 use crate::connection::{Connection, SendMode, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
@@ -59,7 +59,7 @@ impl AskCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let begun = Instant::now();
         let Self { path, text, file, labels, timeout, fail_fast } = self;
-        let message = labels.message(what::payload(text, file.as_deref())?)?;
+        let message = labels.message(content::payload(text, file.as_deref())?)?;
         if let Some(node) = sender::own_node(target).await? {
             let mut options = AskOptions::from(timeout);
             options.fail_fast = fail_fast;
@@ -96,7 +96,7 @@ impl AwaitedReply {
     /// Looks until there is a reply, or will be none: at least once, with pauses that grow.
     async fn reply(&self, connection: &Connection) -> Result<Option<Payload>, Failure> {
         let deadline = self.begun + self.timeout;
-        let first_deadline = Instant::now() + FIRST_LOOK;
+        let first_deadline = Instant::now() + FIRST_POLL_LIMIT;
         let mut progress = ProgressLine::new();
         let mut pause = SHORTEST_PAUSE;
         let mut tolerated = if self.is_new { Some(0) } else { None };
@@ -171,7 +171,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two looks in the long run: short beside what a person notices.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// The first look may take this long even where the limit is shorter.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const FIRST_POLL_LIMIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     /// A cluster that takes one message in, and tells each of these of it in turn, the last one again and again.
-    fn cluster(story: Vec<Asked>) -> ScriptedCluster {
+    fn cluster(answers: Vec<Asked>) -> ScriptedCluster {
         let answered = AtomicU32::new(0);
         ScriptedCluster::start(1, move |call, _| {
             let reply = match call {
@@ -206,7 +206,7 @@ mod tests {
                 Call::Read { query: Query::Asked { number: 17, .. }, .. } => {
                     let at = answered.fetch_add(1, Ordering::SeqCst) as usize;
                     let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
-                    Reply::Found { found: Found::Asked(story[at.min(story.len() - 1)].clone()), view }
+                    Reply::Found { found: Found::Asked(answers[at.min(answers.len() - 1)].clone()), view }
                 }
                 other => panic!("{other:?}"),
             };
@@ -215,11 +215,11 @@ mod tests {
     }
 
     async fn ask(
-        story: Vec<Asked>,
+        answers: Vec<Asked>,
         timeout: Duration,
         fail_fast: bool,
     ) -> Result<Option<Payload>, (Option<Code>, String)> {
-        let cluster = cluster(story);
+        let cluster = cluster(answers);
         let connection = Connection::to(&cluster.context()).unwrap();
         let path: Path = "/shop/orders".parse().unwrap();
         let message = pando_protocol::mail::NewMessage::of("hello");
@@ -233,8 +233,8 @@ mod tests {
     #[tokio::test]
     async fn the_reply_of_a_later_attempt_is_the_reply() {
         let done = Asked::Done { reply: Some("hi".into()) };
-        let story = vec![open(0), open(1), open(2), done];
-        assert_eq!(ask(story, Duration::from_secs(30), false).await, Ok(Some("hi".into())));
+        let answers = vec![open(0), open(1), open(2), done];
+        assert_eq!(ask(answers, Duration::from_secs(30), false).await, Ok(Some("hi".into())));
     }
 
     #[tokio::test]

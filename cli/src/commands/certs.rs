@@ -24,7 +24,7 @@ use crate::{output, values};
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct CertsCommand {
     #[command(subcommand)]
-    verb: Option<CertsVerb>,
+    subcommand: Option<CertsSubcommand>,
     /// Folder of the CA. Anyone who has its key controls the whole cluster
     #[arg(long, value_name = "DIR", required = true, value_parser = values::folder())]
     ca: Option<PathBuf>,
@@ -62,7 +62,7 @@ pub struct Validity {
 }
 
 #[derive(Debug, Subcommand)]
-enum CertsVerb {
+enum CertsSubcommand {
     /// Replaces existing certificates and keys with new ones from the same CA; running nodes load them without a
     /// restart
     Renew {
@@ -100,14 +100,15 @@ impl CertsCommand {
     /// # Errors
     /// A name does not fit, a folder holds something else, or a file cannot be written.
     pub async fn run(mut self, target: &Target) -> Result<(), Failure> {
-        match (self.verb.take(), self.ca.take()) {
-            (Some(CertsVerb::Renew { ca, folders, nodes: false, validity }), _) => {
+        match (self.subcommand.take(), self.ca.take()) {
+            (Some(CertsSubcommand::Renew { ca, folders, nodes: false, validity }), _) => {
                 renew(&ca, folders, validity.duration())
             }
-            (Some(CertsVerb::Renew { ca, mut folders, nodes: true, validity }), _) => {
+            (Some(CertsSubcommand::Renew { ca, mut folders, nodes: true, validity }), _) => {
                 let authority = Authority::open(&ca).map_err(failure)?.with_validity(validity.duration());
                 if folders.is_empty() {
-                    folders = running::without_revoked(&authority, held_beside(&ca, &authority)?, target).await;
+                    folders =
+                        running::without_revoked(&authority, identity_folders_near(&ca, &authority)?, target).await;
                     // A node may run from such a folder, and a new key there would not match the certificate that it is sent.
                     folders.retain(|folder| authority.holder(folder).is_ok_and(|holder| holder.role != Role::Node));
                 }
@@ -115,8 +116,8 @@ impl CertsCommand {
                 renew_folders(&authority, &folders)?;
                 running::renew_nodes(&authority, target).await
             }
-            (Some(CertsVerb::Revoke { name }), _) => running::revoke(name, target).await,
-            (Some(CertsVerb::Revoked(reading)), _) => running::list_revoked(reading, target).await,
+            (Some(CertsSubcommand::Revoke { name }), _) => running::revoke(name, target).await,
+            (Some(CertsSubcommand::Revoked(reading)), _) => running::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
             (None, None) => Err(Failure::usage(anyhow!("--ca DIR is missing: the folder of the CA"))),
         }
@@ -169,7 +170,7 @@ impl Validity {
 fn renew(ca: &Path, mut folders: Vec<PathBuf>, validity: Duration) -> Result<(), Failure> {
     let authority = Authority::open(ca).map_err(failure)?.with_validity(validity);
     if folders.is_empty() {
-        folders = held_beside(ca, &authority)?;
+        folders = identity_folders_near(ca, &authority)?;
     }
     if folders.is_empty() {
         return Err(Failure::failed(anyhow!(
@@ -193,7 +194,7 @@ fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Result<(), Failu
 }
 
 /// The folders beside the CA's, and in it, that hold a certificate of this CA; in order of name. Others are nobody's business.
-fn held_beside(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure> {
+fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure> {
     let ca = std::path::absolute(ca).map_err(Failure::failed)?;
     let mut found = Vec::new();
     for around in ca.parent().into_iter().chain([ca.as_path()]) {
@@ -296,7 +297,7 @@ mod tests {
         let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
         let (ca, validity) = (Some(folder.join("ca")), Validity { days: 365 });
         CertsCommand {
-            verb: None,
+            subcommand: None,
             ca,
             cluster: Some("grove".into()),
             nodes,

@@ -24,7 +24,7 @@ impl CheckCommand {
     pub fn run(self) -> Result<(), Failure> {
         let spec = self.input.read()?.bundle.spec;
         for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
-            stderr::say(format_args!("pando: warning: {text}"));
+            stderr::eprint_message(format_args!("pando: warning: {text}"));
         }
         let members = human::count(spec.children().len() as u64, "member");
         output::emit(&format!("the spec of {} is valid: it has {members}\n", Path::root(&spec.name)))

@@ -19,11 +19,11 @@ use crate::output::{self, Cell, OutputFormat, Style, Table};
 #[derive(Debug, Args)]
 pub struct ClusterCommand {
     #[command(subcommand)]
-    verb: ClusterVerb,
+    subcommand: ClusterSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum ClusterVerb {
+enum ClusterSubcommand {
     /// Shows the leader, the cluster id, the voters with their lag, the build of each node, and the age of this view
     Status {
         #[command(flatten)]
@@ -46,14 +46,14 @@ impl ClusterCommand {
     /// # Errors
     /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            ClusterVerb::Status { reading } => status(target, reading).await,
-            ClusterVerb::Transfer { to } => {
+        match self.subcommand {
+            ClusterSubcommand::Status { reading } => status(target, reading).await,
+            ClusterSubcommand::Transfer { to } => {
                 let leader = with(target, async |connection| connection.transfer(to).await).await?;
                 output::emit(&format!("{leader} leads now\n"))
             }
-            ClusterVerb::Members(verb) => verb.run(target).await,
-            ClusterVerb::Snapshot(verb) => verb.run(target).await,
+            ClusterSubcommand::Members(subcommand) => subcommand.run(target).await,
+            ClusterSubcommand::Snapshot(subcommand) => subcommand.run(target).await,
         }
     }
 }
@@ -117,8 +117,9 @@ fn cells(voter: &VoterRow, leader: Option<&NodeName>) -> [Cell; 4] {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pando_protocol::message::ViewAge;
+
+    use super::*;
 
     fn read(confirmed: bool) -> Read<ClusterRow> {
         let voter = |name: &str, lag| VoterRow {

@@ -60,21 +60,23 @@ mod tests {
     use crate::arguments::CommandLine;
 
     /// Every verb, and every verb below one.
-    fn verbs(command: &Command) -> Vec<String> {
-        let own = |verb: &Command| std::iter::once(verb.get_name().to_owned()).chain(verbs(verb)).collect::<Vec<_>>();
+    fn subcommands(command: &Command) -> Vec<String> {
+        let own = |subcommand: &Command| {
+            std::iter::once(subcommand.get_name().to_owned()).chain(subcommands(subcommand)).collect::<Vec<_>>()
+        };
         command.get_subcommands().flat_map(own).collect()
     }
 
     #[test]
     fn every_verb_is_completed_in_every_shell() {
-        let verbs = verbs(&CommandLine::command());
-        assert!(verbs.len() > 20 && verbs.contains(&"renew".to_owned()), "{verbs:?}");
+        let subcommands = subcommands(&CommandLine::command());
+        assert!(subcommands.len() > 20 && subcommands.contains(&"renew".to_owned()), "{subcommands:?}");
         for shell in KnownShell::value_variants() {
             let script = script(*shell, CommandLine::command()).unwrap();
             let words: Vec<&str> =
                 script.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-' || c == '_')).collect();
-            for verb in &verbs {
-                assert!(words.contains(&verb.as_str()), "{shell:?} does not know {verb}");
+            for subcommand in &subcommands {
+                assert!(words.contains(&subcommand.as_str()), "{shell:?} does not know {subcommand}");
             }
         }
     }

@@ -48,10 +48,13 @@ impl DashboardCommand {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
         output::emit(&format!("{}\n", gateway.link()))?;
-        stderr::say(format_args!("pando: this link opens the dashboard of {} until you press Ctrl-C", cluster.cluster));
+        stderr::eprint_message(format_args!(
+            "pando: this link opens the dashboard of {} until you press Ctrl-C",
+            cluster.cluster
+        ));
         let browse = async {
             if !self.no_open && !open_browser(&gateway.single_use_link()).await {
-                stderr::say("pando: no browser could be started: open the link yourself");
+                stderr::eprint_message("pando: no browser could be started: open the link yourself");
             }
             std::future::pending::<()>().await;
         };

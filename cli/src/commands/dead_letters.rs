@@ -21,11 +21,11 @@ use crate::{human, values};
 #[derive(Debug, Args)]
 pub struct DeadLettersCommand {
     #[command(subcommand)]
-    verb: DeadLettersVerb,
+    subcommand: DeadLettersSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum DeadLettersVerb {
+enum DeadLettersSubcommand {
     /// Lists dead letters; JSON holds their payloads and attempts too
     Ls {
         #[command(flatten)]
@@ -91,13 +91,13 @@ impl DeadLettersCommand {
     /// # Errors
     /// There is no such mailbox or letter, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            DeadLettersVerb::Ls { which, reading } => {
+        match self.subcommand {
+            DeadLettersSubcommand::Ls { which, reading } => {
                 with(target, async |connection| list(connection, &which, reading).await).await
             }
-            DeadLettersVerb::Show { path, id, reading } => show(target, path, id, reading).await,
-            DeadLettersVerb::Redrive(redrive) => redrive.run(target).await,
-            DeadLettersVerb::Purge(purge) => purge.run(target).await,
+            DeadLettersSubcommand::Show { path, id, reading } => show(target, path, id, reading).await,
+            DeadLettersSubcommand::Redrive(redrive) => redrive.run(target).await,
+            DeadLettersSubcommand::Purge(purge) => purge.run(target).await,
         }
     }
 }

@@ -62,7 +62,7 @@ pub(super) async fn until_gone(
     waiting::until(&format!("{root} to be gone"), begun, limit, async || {
         let read = match connection.tree(Some(root.clone()), Freshness::Linearizable).await {
             Ok(read) => read,
-            Err(failure) if says_gone(&failure) => return Ok(WaitProgress::There(())),
+            Err(failure) if is_gone_error(&failure) => return Ok(WaitProgress::There(())),
             Err(failure) => return Err(failure),
         };
         if !read.view.confirmed {
@@ -79,6 +79,6 @@ pub(super) async fn until_gone(
     .await
 }
 
-pub(super) fn says_gone(failure: &Failure) -> bool {
+pub(super) fn is_gone_error(failure: &Failure) -> bool {
     matches!(failure.rejection(), Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_)))
 }

@@ -37,7 +37,7 @@ use crate::exit::Failure;
 #[command(args_conflicts_with_subcommands = true)]
 pub struct DevCommand {
     #[command(subcommand)]
-    verb: Option<DevVerb>,
+    subcommand: Option<DevSubcommand>,
     /// How many nodes; default: 3, or as many as the folder has
     #[arg(long, value_name = "N", value_parser = nodes)]
     nodes: Option<u8>,
@@ -57,7 +57,7 @@ struct Folder {
 }
 
 #[derive(Debug, Subcommand)]
-enum DevVerb {
+enum DevSubcommand {
     /// Kills a node process with SIGKILL; it stays dead
     Kill {
         /// The node
@@ -80,7 +80,7 @@ impl DevCommand {
     /// # Errors
     /// A node cannot be started, no leader is elected, or there is no such node.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
+        match self.subcommand {
             None => {
                 let wanted =
                     layout::RequestedSize { nodes: self.nodes.map(usize::from), voters: self.voters.map(usize::from) };
@@ -92,8 +92,8 @@ impl DevCommand {
                 let name = target.context.clone().unwrap_or_else(|| CONTEXT.into());
                 run::run(&std::path::absolute(folder).map_err(Failure::failed)?, wanted, &name, &environment).await
             }
-            Some(DevVerb::Kill { name, folder }) => kill::run(&folder.of_running(target)?, &name),
-            Some(DevVerb::Start { name, folder }) => start::run(&folder.of_running(target)?, &name).await,
+            Some(DevSubcommand::Kill { name, folder }) => kill::run(&folder.of_running(target)?, &name),
+            Some(DevSubcommand::Start { name, folder }) => start::run(&folder.of_running(target)?, &name).await,
         }
     }
 }

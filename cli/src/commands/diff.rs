@@ -43,7 +43,7 @@ impl DiffCommand {
             fit_to_rules(connection, &mut sources).await?;
             show_differences(connection, sources.bundle.spec, self.keep_size, self.reading).await
         });
-        if differs.await? && self.exit_code { Err(Failure::said(Code::Failed)) } else { Ok(()) }
+        if differs.await? && self.exit_code { Err(Failure::already_reported(Code::Failed)) } else { Ok(()) }
     }
 }
 

@@ -28,11 +28,11 @@ use crate::{human, stderr, values, waiting};
 #[derive(Debug, Args)]
 pub struct JobCommand {
     #[command(subcommand)]
-    verb: JobVerb,
+    subcommand: JobSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum JobVerb {
+enum JobSubcommand {
     /// Lists jobs with their next times and last results
     Ls {
         /// Only the jobs at and below this path
@@ -73,19 +73,19 @@ impl JobCommand {
     /// # Errors
     /// The cluster refuses the request or cannot be reached, or the run that was waited for did not succeed.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        with(target, async |connection| match self.verb {
-            JobVerb::Ls { path, reading } => list(connection, path, reading).await,
-            JobVerb::Run { path, wait: true, timeout } => run_and_wait(connection, &path, timeout).await,
-            JobVerb::Run { path, .. } => {
+        with(target, async |connection| match self.subcommand {
+            JobSubcommand::Ls { path, reading } => list(connection, path, reading).await,
+            JobSubcommand::Run { path, wait: true, timeout } => run_and_wait(connection, &path, timeout).await,
+            JobSubcommand::Run { path, .. } => {
                 connection.change(Change::Job(path.clone(), JobAction::Run)).await?;
                 output::emit(&format!("{path} starts a run: `pando logs {path} --follow` shows its output\n"))
             }
-            JobVerb::Pause { path } => {
+            JobSubcommand::Pause { path } => {
                 let changed = connection.change(Change::Job(path.clone(), JobAction::Pause)).await?;
-                let verb = if changed.differences.is_empty() { "was already" } else { "is" };
-                output::emit(&format!("{path} {verb} paused until `pando job resume {path}`\n"))
+                let auxiliary = if changed.differences.is_empty() { "was already" } else { "is" };
+                output::emit(&format!("{path} {auxiliary} paused until `pando job resume {path}`\n"))
             }
-            JobVerb::Resume { path } => {
+            JobSubcommand::Resume { path } => {
                 let changed = connection.change(Change::Job(path.clone(), JobAction::Resume)).await?;
                 let what =
                     if changed.differences.is_empty() { "is not paused: nothing was changed" } else { "is resumed" };
@@ -191,7 +191,7 @@ impl NextTimes {
         let known = known.map(|read| read.value).unwrap_or_default();
         if let Ok(nodes) = connection.nodes(Freshness::Linearizable).await {
             for (path, _) in self.0.iter().filter(|(_, job)| !nodes.value.iter().any(|node| could_take(node, job))) {
-                stderr::say(format_args!(
+                stderr::eprint_message(format_args!(
                     "pando: warning: {path} cannot run yet, because no node that is up has the slots and labels \
                      that it needs: compare its spec with `pando node ls`"
                 ));

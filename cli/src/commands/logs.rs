@@ -16,8 +16,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::{OutputFormat, Style};
-use crate::stderr;
-use crate::{following, human, output, timestamp, values};
+use crate::{following, human, output, stderr, timestamp, values};
 
 /// Shows the output of a child, or of all children of a tree, supervisor or pool
 ///
@@ -69,7 +68,7 @@ impl LogsCommand {
                 match (item, output) {
                     (Item::Log(line), OutputFormat::Table) => layout.append(&line, &mut text),
                     (Item::Log(line), OutputFormat::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
-                    (Item::Note(note), _) => stderr::say(format_args!("pando: {note}")),
+                    (Item::Note(note), _) => stderr::eprint_message(format_args!("pando: {note}")),
                     (Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
             }

@@ -24,9 +24,9 @@ use crate::{human, values};
 #[command(disable_help_subcommand = true, args_conflicts_with_subcommands = true)]
 pub struct MailboxCommand {
     #[command(subcommand)]
-    verb: Option<MailboxVerb>,
+    subcommand: Option<MailboxSubcommand>,
     #[command(flatten)]
-    look: MailboxSelection,
+    selection: MailboxSelection,
 }
 
 #[derive(Debug, Args)]
@@ -46,11 +46,11 @@ struct One {
 }
 
 #[derive(Debug, Subcommand)]
-enum MailboxVerb {
+enum MailboxSubcommand {
     /// Lists all mailboxes, those at and below a path, or the messages of one
     Ls {
         #[command(flatten)]
-        look: MailboxSelection,
+        selection: MailboxSelection,
         /// List the messages of the mailbox at PATH that wait or are in flight; JSON holds their whole payloads
         #[arg(long, requires = "path")]
         messages: bool,
@@ -98,26 +98,30 @@ impl MailboxCommand {
     /// # Errors
     /// There is no such mailbox, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            None => look(target, self.look).await,
-            Some(MailboxVerb::Ls { look: MailboxSelection { path: Some(path), reading }, messages: true, limit }) => {
-                with(target, async |connection| messages::list(connection, &path, limit, reading).await).await
-            }
-            Some(MailboxVerb::ShowMessage { one, id, reading }) => {
+        match self.subcommand {
+            None => selection(target, self.selection).await,
+            Some(MailboxSubcommand::Ls {
+                selection: MailboxSelection { path: Some(path), reading },
+                messages: true,
+                limit,
+            }) => with(target, async |connection| messages::list(connection, &path, limit, reading).await).await,
+            Some(MailboxSubcommand::ShowMessage { one, id, reading }) => {
                 with(target, async |connection| messages::show(connection, one.path, id, reading).await).await
             }
-            Some(MailboxVerb::Ls { look: MailboxSelection { path, reading }, .. }) => list(target, path, reading).await,
-            Some(MailboxVerb::Show { one, reading }) => show(target, one.path, reading).await,
-            Some(MailboxVerb::Wait(wait)) => wait.run(target).await,
-            Some(MailboxVerb::Pause(One { path })) => {
+            Some(MailboxSubcommand::Ls { selection: MailboxSelection { path, reading }, .. }) => {
+                list(target, path, reading).await
+            }
+            Some(MailboxSubcommand::Show { one, reading }) => show(target, one.path, reading).await,
+            Some(MailboxSubcommand::Wait(wait)) => wait.run(target).await,
+            Some(MailboxSubcommand::Pause(One { path })) => {
                 let (done, same) = (format!("{path} is paused\n"), format!("{path} is paused already\n"));
                 change(target, Change::Pause(path), done, same).await
             }
-            Some(MailboxVerb::Resume(One { path })) => {
+            Some(MailboxSubcommand::Resume(One { path })) => {
                 let (done, same) = (format!("{path} is resumed\n"), format!("{path} is not paused\n"));
                 change(target, Change::Resume(path), done, same).await
             }
-            Some(MailboxVerb::Purge { one, ids, yes }) => {
+            Some(MailboxSubcommand::Purge { one, ids, yes }) => {
                 with(target, async |connection| purge(connection, one.path, ids, yes).await).await
             }
         }
@@ -125,8 +129,8 @@ impl MailboxCommand {
 }
 
 /// Shows the mailbox at the path, or lists those below it.
-async fn look(target: &Target, look: MailboxSelection) -> Result<(), Failure> {
-    let MailboxSelection { path, reading } = look;
+async fn selection(target: &Target, selection: MailboxSelection) -> Result<(), Failure> {
+    let MailboxSelection { path, reading } = selection;
     let Some(path) = path else { return list(target, None, reading).await };
     let read =
         with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;

@@ -50,8 +50,8 @@ mod tests {
         let about = command.get_about().unwrap_or_else(|| panic!("{name} does not say what it is for")).to_string();
         let first = about.split([' ', '-']).next().unwrap();
         assert!(page.contains(".SH SYNOPSIS") && page.contains(first), "{name}: {page}");
-        for verb in command.get_subcommands() {
-            has_pages(folder, &format!("{name}-{}", verb.get_name()), verb);
+        for subcommand in command.get_subcommands() {
+            has_pages(folder, &format!("{name}-{}", subcommand.get_name()), subcommand);
         }
     }
 

@@ -20,11 +20,11 @@ mod upgrade;
 #[derive(Debug, Args)]
 pub struct NodeCommand {
     #[command(subcommand)]
-    verb: NodeVerb,
+    subcommand: NodeSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum NodeVerb {
+enum NodeSubcommand {
     /// Lists the nodes with their state and load
     Ls {
         #[command(flatten)]
@@ -47,13 +47,13 @@ impl NodeCommand {
     /// # Errors
     /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let render = if matches!(self.verb, NodeVerb::Limits { .. }) { limits::render } else { render };
-        let reading = match self.verb {
-            NodeVerb::Ls { reading } | NodeVerb::Limits { reading } => reading,
-            NodeVerb::Drain(drain) => return drain.run(target).await,
-            NodeVerb::Undrain(undrain) => return undrain.run(target).await,
-            NodeVerb::Upgrade(upgrade) => return upgrade.run(target).await,
-            NodeVerb::Remove(remove) => return remove.run(target).await,
+        let render = if matches!(self.subcommand, NodeSubcommand::Limits { .. }) { limits::render } else { render };
+        let reading = match self.subcommand {
+            NodeSubcommand::Ls { reading } | NodeSubcommand::Limits { reading } => reading,
+            NodeSubcommand::Drain(drain) => return drain.run(target).await,
+            NodeSubcommand::Undrain(undrain) => return undrain.run(target).await,
+            NodeSubcommand::Upgrade(upgrade) => return upgrade.run(target).await,
+            NodeSubcommand::Remove(remove) => return remove.run(target).await,
         };
         let read = with(target, async |connection| connection.nodes(reading.freshness()).await).await?;
         match reading.output {

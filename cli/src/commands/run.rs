@@ -70,25 +70,27 @@ impl RunCommand {
             let task = Task::new(connection, sources.bundle.spec.name.clone(), time);
             let why = match task.run(sources.bundle.spec.clone(), &mut input, &mut interrupts).await? {
                 TaskEnding::Final { code, remark } => {
-                    remark.iter().for_each(|remark| stderr::say(format_args!("pando: {remark}")));
+                    remark.iter().for_each(|remark| stderr::eprint_message(format_args!("pando: {remark}")));
                     return Ok(code);
                 }
                 TaskEnding::NodeGone(why) => why,
             };
-            stderr::say(format_args!("pando: the task was cut short, and may have done part of its work: {why}"));
+            stderr::eprint_message(format_args!(
+                "pando: the task was cut short, and may have done part of its work: {why}"
+            ));
             let Some(repeat) = repeats.next() else {
                 let advice = if most == 0 { "it is repeated only with --retry" } else { "no retry is left" };
-                stderr::say(format_args!("pando: {advice}"));
+                stderr::eprint_message(format_args!("pando: {advice}"));
                 return Ok(CUT_SHORT);
             };
             if !input.can_repeat() {
                 let most = KEPT_BYTES >> 20;
-                stderr::say(format_args!(
+                stderr::eprint_message(format_args!(
                     "pando: it is not repeated, because it has read more than {most} MiB of input"
                 ));
                 return Ok(CUT_SHORT);
             }
-            stderr::say(format_args!("pando: running the task again (retry {repeat} of {most})"));
+            stderr::eprint_message(format_args!("pando: running the task again (retry {repeat} of {most})"));
             sources.bundle.spec.name = new_name()?;
             connection.send_files(&sources).await?;
         }

@@ -23,11 +23,11 @@ use crate::{human, values};
 #[derive(Debug, Args)]
 pub struct ScheduleCommand {
     #[command(subcommand)]
-    verb: ScheduleVerb,
+    subcommand: ScheduleSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum ScheduleVerb {
+enum ScheduleSubcommand {
     /// Lists cron schedules and scheduled messages, the next ones first
     Ls {
         /// A worker or pool, or a supervisor above it
@@ -72,11 +72,11 @@ impl ScheduleCommand {
     /// # Errors
     /// The cluster refuses the request or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            ScheduleVerb::Ls { path, limit, reading } => {
+        match self.subcommand {
+            ScheduleSubcommand::Ls { path, limit, reading } => {
                 with(target, async |connection| list(connection, path, limit.unwrap_or(u32::MAX), reading).await).await
             }
-            ScheduleVerb::Cancel { path, ids, all } => {
+            ScheduleSubcommand::Cancel { path, ids, all } => {
                 let change = Change::CancelScheduled { from: path.clone(), ids: (!all).then_some(ids) };
                 let count = with(target, async |connection| connection.move_messages(change).await).await?;
                 output::emit(&format!("{} of {path} cancelled\n", human::count(count, "scheduled message")))

@@ -6,9 +6,9 @@
 //! ```
 
 mod bulk;
+pub mod content;
 mod lines;
-mod taken;
-pub mod what;
+mod tally;
 
 use std::path::PathBuf;
 
@@ -18,8 +18,8 @@ use pando_protocol::json::SentJson;
 use pando_protocol::mail::{Duplicates, NewMessage};
 use pando_protocol::schedule::{SendTime, describe_due};
 
+use self::content::Labels;
 use self::lines::LineReader;
-use self::what::Labels;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
@@ -78,19 +78,19 @@ impl SendCommand {
         let Self { path, text, file, lines, skip, in_order, delay, at, labels, output } = self;
         let when = delay.or(at);
         let Some(file_of_lines) = lines else {
-            let message = labels.message(what::payload(text, file.as_deref())?)?;
+            let message = labels.message(content::payload(text, file.as_deref())?)?;
             return send_one(target, &path, message, when, output).await;
         };
         // A key promises order, and batches that are under way together can overtake each other.
         let in_order = in_order || labels.key.is_some();
         let lines = LineReader::open(&file_of_lines, skip, labels)?;
-        let taken = with_sender(target, async |sender| bulk::send(sender, &path, lines, in_order, when).await).await?;
-        let (accepted, known, due) = (taken.accepted, taken.known, taken.due);
+        let tally = with_sender(target, async |sender| bulk::send(sender, &path, lines, in_order, when).await).await?;
+        let (accepted, known, due) = (tally.accepted, tally.known, tally.due);
         match output {
-            OutputFormat::Table if accepted == 0 => output::emit(&taken.describe(&path)),
-            OutputFormat::Table => output::emit(&(taken.describe(&path) + &timing(when, due))),
+            OutputFormat::Table if accepted == 0 => output::emit(&tally.describe(&path)),
+            OutputFormat::Table => output::emit(&(tally.describe(&path) + &timing(when, due))),
             OutputFormat::Json => {
-                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates, due })
+                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: tally.duplicates, due })
             }
         }
     }

@@ -22,11 +22,11 @@ use crate::{human, values};
 #[derive(Debug, Args)]
 pub struct StateCommand {
     #[command(subcommand)]
-    verb: StateVerb,
+    subcommand: StateSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum StateVerb {
+enum StateSubcommand {
     /// Lists the keys that have state or messages, in order; JSON holds their whole states
     Ls {
         /// The worker or pool
@@ -76,10 +76,14 @@ impl StateCommand {
     /// # Errors
     /// There is no such mailbox or state, or the cluster refuses the request or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        with(target, async |connection| match self.verb {
-            StateVerb::Ls { path, limit, reading } => list(connection, &path, limit.unwrap_or(u32::MAX), reading).await,
-            StateVerb::Show { path, key, reading } => show(connection, &path, &key, reading).await,
-            StateVerb::Delete { path, keys, all, yes } => delete(connection, &path, (!all).then_some(keys), yes).await,
+        with(target, async |connection| match self.subcommand {
+            StateSubcommand::Ls { path, limit, reading } => {
+                list(connection, &path, limit.unwrap_or(u32::MAX), reading).await
+            }
+            StateSubcommand::Show { path, key, reading } => show(connection, &path, &key, reading).await,
+            StateSubcommand::Delete { path, keys, all, yes } => {
+                delete(connection, &path, (!all).then_some(keys), yes).await
+            }
         })
         .await
     }

@@ -20,11 +20,11 @@ const REVOCATION_ROUNDS: usize = 5;
 #[derive(Debug, Args)]
 pub struct TokenCommand {
     #[command(subcommand)]
-    verb: TokenVerb,
+    subcommand: TokenSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum TokenVerb {
+enum TokenSubcommand {
     /// Creates a token and prints its secret; the cluster stores only a hash, so the secret cannot be shown again
     Create(TokenCreation),
     /// Lists the tokens without their secrets
@@ -65,9 +65,9 @@ impl TokenCommand {
     /// # Errors
     /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            TokenVerb::Create(creation) => create(creation, target).await,
-            TokenVerb::Ls(reading) => {
+        match self.subcommand {
+            TokenSubcommand::Create(creation) => create(creation, target).await,
+            TokenSubcommand::Ls(reading) => {
                 let read = with(target, async |connection| connection.tokens(reading.freshness()).await).await?;
                 match reading.output {
                     OutputFormat::Table => output::emit(&render(&read.value))?,
@@ -75,8 +75,8 @@ impl TokenCommand {
                 }
                 reading.judge(&read.view)
             }
-            TokenVerb::Revoke { name: None, .. } => revoke_all(target).await,
-            TokenVerb::Revoke { name: Some(name), .. } => {
+            TokenSubcommand::Revoke { name: None, .. } => revoke_all(target).await,
+            TokenSubcommand::Revoke { name: Some(name), .. } => {
                 let change = Change::Token(TokenChange::Revoke(name.clone()));
                 with(target, async |connection| connection.change(change).await).await?;
                 output::emit(&format!("token {name} is revoked\n"))
@@ -114,7 +114,9 @@ async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure>
         return output::emit_json(&NewTokenJson { name, token });
     }
     let days = human::count(days.into(), "day");
-    stderr::say(format_args!("token {name} is valid for {days}; store it now, because it cannot be shown again"));
+    stderr::eprint_message(format_args!(
+        "token {name} is valid for {days}; store it now, because it cannot be shown again"
+    ));
     output::emit(&format!("{token}\n"))
 }
 

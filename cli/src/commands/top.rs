@@ -8,19 +8,19 @@
 //! The model decides, the view draws, both without a clock and without IO; `screen` feeds them. It shows what the other verbs show,
 //! in their words.
 
-mod asking;
 mod keys;
 mod layout;
 mod list;
 mod model;
-mod news;
 mod operation;
 mod overlay;
 mod overlay_text;
+mod polling;
 mod screen;
 #[cfg(test)]
 mod tests;
 mod text;
+mod updates;
 mod view;
 
 use anyhow::anyhow;

@@ -42,7 +42,10 @@ impl WaitCommand {
             with(target, async |connection| waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await)
                 .await?;
         if let Some(why) = &settled.reverted {
-            stderr::say(format_args!("pando: the last update of /{} was reverted, because {why}", path.tree()));
+            stderr::eprint_message(format_args!(
+                "pando: the last update of /{} was reverted, because {why}",
+                path.tree()
+            ));
         }
         match output {
             OutputFormat::Table => output::emit(&waiting::whole(&path, &settled)),

@@ -13,7 +13,7 @@ use pando_protocol::spec_file::{LocalPackage, SpecSources};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::{Connection, another_question, unexpected};
+use super::{Connection, mismatched_answer, unexpected};
 use crate::exit::Failure;
 use crate::stderr;
 use crate::terminal::ProgressLine;
@@ -43,7 +43,7 @@ impl Transfer {
         self.line.show(&text);
         if !self.line.is_visible() && self.reported.elapsed() >= REPORT_EVERY {
             self.reported = Instant::now();
-            stderr::say(format_args!("pando: {text}"));
+            stderr::eprint_message(format_args!("pando: {text}"));
         }
     }
 }
@@ -60,7 +60,7 @@ impl Connection {
         let mut transfer = Transfer { line: ProgressLine::new(), sent: 0, total: 0, reported: Instant::now() };
         if !sizes.is_empty() {
             let asked = self.file_call(FileCall::Missing(sizes.keys().copied().collect())).await?;
-            let FileReply::Missing(mut missing) = asked else { return Err(another_question()) };
+            let FileReply::Missing(mut missing) = asked else { return Err(mismatched_answer()) };
             transfer.total = missing.iter().filter_map(|file| sizes.get(file)).sum();
             for (_, content) in bundle.contents.iter().filter(|(file, _)| missing.remove(file)) {
                 self.file_call(FileCall::Store(content.clone())).await?;

@@ -10,7 +10,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 use tokio::time::{Instant, sleep};
 
-use super::{CALL_LIMIT, Connection, Read, SHORTEST_CALL, another_question, unexpected};
+use super::{CALL_LIMIT, Connection, Read, SHORTEST_CALL, mismatched_answer, unexpected};
 use crate::exit::Failure;
 
 /// Some dead letters of a mailbox.
@@ -37,7 +37,7 @@ pub enum SendMode {
     /// The sender waits for a reply.
     Ask,
     /// Nobody waits for a reply, and the messages may be for later.
-    Tell(Option<SendTime>),
+    Send(Option<SendTime>),
 }
 
 impl Connection {
@@ -196,7 +196,7 @@ impl Connection {
                 let [message] = <[NewMessage; 1]>::try_from(messages).expect("only a single message asks for a reply");
                 Change::ask(to.clone(), message, self.client.name().clone())
             }
-            SendMode::Tell(when) => Change::send(to.clone(), messages, when),
+            SendMode::Send(when) => Change::send(to.clone(), messages, when),
         };
         match self
             .client
@@ -205,7 +205,7 @@ impl Connection {
         {
             Reply::Changed(changed) => match changed.mail {
                 Some(MailChanged::Sent(sent)) => Ok(sent),
-                Some(MailChanged::Moved(_)) | None => Err(another_question()),
+                Some(MailChanged::Moved(_)) | None => Err(mismatched_answer()),
             },
             other => Err(unexpected(&other)),
         }
@@ -237,7 +237,7 @@ impl Connection {
     pub async fn move_messages(&self, change: Change) -> Result<u64, Failure> {
         match self.change(change).await?.mail {
             Some(MailChanged::Moved(count)) => Ok(count),
-            Some(MailChanged::Sent(_)) | None => Err(another_question()),
+            Some(MailChanged::Sent(_)) | None => Err(mismatched_answer()),
         }
     }
 }

@@ -16,7 +16,7 @@ use super::answered::{Answered, EncodedAnswer, LARGE, mismatch};
 use super::forward::no_leader;
 use super::items::{ItemSink, ItemStream, StreamStop};
 use super::long_reads::encoded;
-use super::permissions::stranger;
+use super::permissions::unknown_node;
 use super::{Api, Caller, reports};
 use crate::read_queue::Busy;
 
@@ -128,7 +128,7 @@ impl Api {
         }
         if !self.knows(&node.name) {
             tracing::info!(%node, "refused: the calling node has no session and is not a member");
-            return Err(stranger(&node.name));
+            return Err(unknown_node(&node.name));
         }
         Ok(())
     }

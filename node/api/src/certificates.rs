@@ -69,7 +69,8 @@ impl Api {
         if caller.certified.is_none() || self.holds_state() || is_fresh() {
             return Ok(());
         }
-        let heard = match self.own_reply(Call::Read { query: Query::Revocations, freshness: Freshness::Stale }).await {
+        let fetched = match self.own_reply(Call::Read { query: Query::Revocations, freshness: Freshness::Stale }).await
+        {
             Ok(Reply::Found { found: Found::Revocations(all), .. }) => all,
             Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => return Err(refusal),
             // A voter that does not know the query is too old for revocations.
@@ -77,7 +78,7 @@ impl Api {
         };
         let mut known = self.revocations.lock();
         // The answer may come from a voter that is behind, so it takes nothing back.
-        for Revocation { name, until, .. } in heard {
+        for Revocation { name, until, .. } in fetched {
             let latest = known.1.entry(name).or_default();
             *latest = until.max(*latest);
         }

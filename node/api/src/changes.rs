@@ -32,7 +32,7 @@ pub struct IdleWriters(Mutex<Vec<NumberedWriter>>);
 struct NumberedWriter {
     client: ClientId,
     sequence: u64,
-    heard: Instant,
+    last_used: Instant,
 }
 
 impl Api {
@@ -88,7 +88,7 @@ impl Api {
             }
             sleep(PAUSE).await;
         };
-        self.writers.lock().push(NumberedWriter { sequence: writer.sequence + 1, heard: Instant::now(), ..writer });
+        self.writers.lock().push(NumberedWriter { sequence: writer.sequence + 1, last_used: Instant::now(), ..writer });
         match answer? {
             Reply::Changed(changed) => Ok(changed),
             _ => Err(mismatch()),
@@ -98,7 +98,7 @@ impl Api {
 
 impl IdleWriters {
     fn take(&self) -> NumberedWriter {
-        self.lock().pop().filter(|writer| writer.heard.elapsed() < IDLE_LIMIT).unwrap_or_else(NumberedWriter::new)
+        self.lock().pop().filter(|writer| writer.last_used.elapsed() < IDLE_LIMIT).unwrap_or_else(NumberedWriter::new)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<NumberedWriter>> {
@@ -108,6 +108,6 @@ impl IdleWriters {
 
 impl NumberedWriter {
     fn new() -> Self {
-        Self { client: ClientId(rand::random()), sequence: 1, heard: Instant::now() }
+        Self { client: ClientId(rand::random()), sequence: 1, last_used: Instant::now() }
     }
 }

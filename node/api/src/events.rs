@@ -111,15 +111,15 @@ mod tests {
     #[test]
     fn only_the_last_events_are_told_where_that_is_asked_for() {
         let cluster = with_events(5);
-        let told = |next, last| {
+        let selected = |next, last| {
             let mut next = first_of_last(&cluster, next, last);
             events_from(&cluster, &mut next).len()
         };
         assert_eq!(
-            [told(1, None), told(1, Some(9)), told(1, Some(5)), told(1, Some(2)), told(1, Some(0))],
+            [selected(1, None), selected(1, Some(9)), selected(1, Some(5)), selected(1, Some(2)), selected(1, Some(0))],
             [5, 5, 5, 2, 0]
         );
-        assert_eq!([told(3, Some(4)), told(5, Some(4)), told(9, Some(4))], [3, 1, 0], "none that was seen");
+        assert_eq!([selected(3, Some(4)), selected(5, Some(4)), selected(9, Some(4))], [3, 1, 0], "none that was seen");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 /// A file that no spec names stays for this long, because its spec may be on the way.
 const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);
 /// The shortest time between two looks at the state, however busy the log is.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The longest pause between two tries to copy a missing file.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
@@ -25,7 +25,7 @@ pub fn run(files: NodeFiles, control: Control, freshness: FreshnessTracker) -> B
 
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn follow_state(files: NodeFiles, mut control: Control, freshness: FreshnessTracker) {
-    let (mut surplus, mut pause) = (SurplusFiles::default(), LOOK_EVERY);
+    let (mut surplus, mut pause) = (SurplusFiles::default(), POLL_EVERY);
     loop {
         // A state that is behind may not name a file yet that this voter has promised to keep.
         let may_delete = !surplus.due(Instant::now()).is_empty() && freshness.view().await.leader.is_some();
@@ -44,19 +44,19 @@ async fn follow_state(files: NodeFiles, mut control: Control, freshness: Freshne
             }
             pause = (pause * 2).min(LONGEST_PAUSE);
         } else {
-            pause = LOOK_EVERY;
+            pause = POLL_EVERY;
         }
         let new_specs = async {
             while control.published.borrow_and_update().cluster.trees.ptr_eq(&trees) {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_EVERY).await;
                 _ = control.published.changed().await;
             }
         };
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
         tokio::select! {
             () = new_specs => {}
             () = files.changed.notified() => {}
-            () = sleep(pause), if pause > LOOK_EVERY => {}
+            () = sleep(pause), if pause > POLL_EVERY => {}
             () = sleep(SURPLUS_STAYS), if !here.is_empty() => {}
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::Api;
 
 /// The shortest time between two looks at the state, however busy the log is.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The questions to nodes that are open at the same time.
 const AT_ONCE: usize = 16;
 
@@ -30,7 +30,7 @@ impl Api {
             if !has_file_wishes(&control.published.borrow_and_update().cluster) {
                 _ = control.published.changed().await;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
             if control.leadership.borrow().leader.as_ref().is_some_and(|leader| leader.name == self.own) {
                 let wishes = stream::iter(file_wishes(&control.cluster()));
                 wishes.for_each_concurrent(AT_ONCE, |wish| self.fetch(&control, wish)).await;

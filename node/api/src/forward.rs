@@ -44,7 +44,7 @@ impl Forwarded {
 }
 
 /// What became of a call on the node that should lead.
-pub(super) enum Led {
+pub(super) enum LeaderOutcome {
     /// It is answered.
     Answered(Answer),
     /// This node does not lead, and did nothing.
@@ -53,7 +53,7 @@ pub(super) enum Led {
     Lost,
 }
 
-enum Tried {
+enum AttemptOutcome {
     Answered(Answer),
     /// It was sent, and no answer came.
     Lost(String),
@@ -99,34 +99,34 @@ impl Api {
             {
                 return Forwarded::Answered(answer);
             }
-            let tried = match &now.leader {
+            let outcome = match &now.leader {
                 _ if now.leads => self.act_proven(control, call, end).await,
-                Some(leader) if leader.name == self.own => Tried::NotDone("this node is about to lead".into()),
+                Some(leader) if leader.name == self.own => AttemptOutcome::NotDone("this node is about to lead".into()),
                 Some(leader) => Box::pin(self.ask(control, leader, call, end)).await,
-                None => Tried::NotDone(last_seen.clone()),
+                None => AttemptOutcome::NotDone(last_seen.clone()),
             };
-            if matches!(tried, Tried::Lost(_) | Tried::Answered(Err(Rejection::Unknown))) {
+            if matches!(outcome, AttemptOutcome::Lost(_) | AttemptOutcome::Answered(Err(Rejection::Unknown))) {
                 unanswered.extend(now.leader.map(|leader| (now.term, leader.name)));
             }
-            match tried {
-                Tried::Answered(Err(Rejection::Unknown)) => {
+            match outcome {
+                AttemptOutcome::Answered(Err(Rejection::Unknown)) => {
                     (was_sent, last_seen) = (true, "leadership was lost during the request".into());
                 }
                 // *Busy* would say that nothing was done, but an earlier try may have been applied.
-                Tried::Answered(Err(Rejection::Busy { why, .. })) if was_sent => last_seen = why,
-                Tried::Answered(answer) => return Forwarded::Answered(answer),
-                Tried::Lost(why) => (was_sent, last_seen) = (true, why),
-                Tried::NotDone(why) => last_seen = why,
+                AttemptOutcome::Answered(Err(Rejection::Busy { why, .. })) if was_sent => last_seen = why,
+                AttemptOutcome::Answered(answer) => return Forwarded::Answered(answer),
+                AttemptOutcome::Lost(why) => (was_sent, last_seen) = (true, why),
+                AttemptOutcome::NotDone(why) => last_seen = why,
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Asks another node as the leader, and gives up as soon as yet another one leads.
-    async fn ask(&self, control: &Control, leader: &Leader, call: &Call, end: Instant) -> Tried {
+    async fn ask(&self, control: &Control, leader: &Leader, call: &Call, end: Instant) -> AttemptOutcome {
         let Leader { name, address } = leader;
         if let Some(refusal) = versions::unreadable_for(control, name, call) {
-            return Tried::Answered(Err(refusal));
+            return AttemptOutcome::Answered(Err(refusal));
         }
         let question = PeerCall::Lead(call.clone());
         let left = end.saturating_duration_since(Instant::now());
@@ -136,58 +136,60 @@ impl Api {
         tokio::select! {
             biased;
             answer = answer => match answer {
-                Ok(PeerAnswer::Led(answer)) => Tried::Answered(answer),
-                Ok(PeerAnswer::Lost) => Tried::Lost(format!("{name} lost leadership, or its majority")),
-                Ok(_) => Tried::NotDone(format!("{name} does not lead")),
+                Ok(PeerAnswer::Led(answer)) => AttemptOutcome::Answered(answer),
+                Ok(PeerAnswer::Lost) => AttemptOutcome::Lost(format!("{name} lost leadership, or its majority")),
+                Ok(_) => AttemptOutcome::NotDone(format!("{name} does not lead")),
                 // Nothing was sent.
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Tried::NotDone(error.to_string()),
-                Err(error) => Tried::Lost(format!("{name}: {error}")),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => AttemptOutcome::NotDone(error.to_string()),
+                Err(error) => AttemptOutcome::Lost(format!("{name}: {error}")),
             },
-            _ = moved => Tried::Lost(format!("{name} does not lead any more")),
+            _ = moved => AttemptOutcome::Lost(format!("{name} does not lead any more")),
         }
     }
 
-    async fn act_proven(&self, control: &Control, call: &Call, end: Instant) -> Tried {
+    async fn act_proven(&self, control: &Control, call: &Call, end: Instant) -> AttemptOutcome {
         if !control.prove(urgency(call)).await {
-            return Tried::NotDone("no majority of the voters confirms this node as leader".into());
+            return AttemptOutcome::NotDone("no majority of the voters confirms this node as leader".into());
         }
         match tokio::time::timeout_at(end, self.act(control, call.clone())).await {
-            Ok(Led::Answered(answer)) => Tried::Answered(answer),
-            Ok(Led::NotLeader) => Tried::NotDone("leadership has just moved".into()),
-            Ok(Led::Lost) => Tried::Lost("leadership was lost".into()),
-            Err(_) => Tried::Lost("a majority of the voters does not answer".into()),
+            Ok(LeaderOutcome::Answered(answer)) => AttemptOutcome::Answered(answer),
+            Ok(LeaderOutcome::NotLeader) => AttemptOutcome::NotDone("leadership has just moved".into()),
+            Ok(LeaderOutcome::Lost) => AttemptOutcome::Lost("leadership was lost".into()),
+            Err(_) => AttemptOutcome::Lost("a majority of the voters does not answer".into()),
         }
     }
 
     /// Answers another node that takes this one for the leader. Whoever asked has given up after the limit, and tries again.
     pub(super) async fn lead_for_another(&self, call: Call) -> PeerAnswer {
         match tokio::time::timeout(try_limit(&call, WRITE_LIMIT), self.lead(call)).await {
-            Ok(Led::Answered(answer)) => PeerAnswer::Led(answer),
-            Ok(Led::NotLeader) => PeerAnswer::NotLeader,
-            Ok(Led::Lost) | Err(_) => PeerAnswer::Lost,
+            Ok(LeaderOutcome::Answered(answer)) => PeerAnswer::Led(answer),
+            Ok(LeaderOutcome::NotLeader) => PeerAnswer::NotLeader,
+            Ok(LeaderOutcome::Lost) | Err(_) => PeerAnswer::Lost,
         }
     }
 
-    async fn lead(&self, call: Call) -> Led {
-        let Some(control) = self.control.as_ref().filter(|control| control.leads()) else { return Led::NotLeader };
+    async fn lead(&self, call: Call) -> LeaderOutcome {
+        let Some(control) = self.control.as_ref().filter(|control| control.leads()) else {
+            return LeaderOutcome::NotLeader;
+        };
         if !control.prove(urgency(&call)).await {
-            return Led::NotLeader;
+            return LeaderOutcome::NotLeader;
         }
         self.act(control, call).await
     }
 
     /// Answers a call as the leader, after the proof of leadership that it needs.
-    async fn act(&self, control: &Control, call: Call) -> Led {
+    async fn act(&self, control: &Control, call: Call) -> LeaderOutcome {
         match call {
             Call::Write(write) => self.write_here(control, write).await,
             Call::Read { query, .. } => Box::pin(self.read_here(control, query)).await,
-            Call::Transfer { to } => Led::Answered(Box::pin(self.transfer_here(control, to)).await),
+            Call::Transfer { to } => LeaderOutcome::Answered(Box::pin(self.transfer_here(control, to)).await),
             Call::Members(change) => Box::pin(self.change_members_here(control, change)).await,
             // Each is asked for by itself.
-            Call::Writes(_) => Led::NotLeader,
-            Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => Led::NotLeader,
-            Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
-            Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Led::NotLeader,
+            Call::Writes(_) => LeaderOutcome::NotLeader,
+            Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => LeaderOutcome::NotLeader,
+            Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => LeaderOutcome::NotLeader,
+            Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => LeaderOutcome::NotLeader,
         }
     }
 }

@@ -21,7 +21,7 @@ use super::{Api, reports};
 use crate::read_queue::{Busy, ReadQueue};
 
 /// How long a read may wait for other reads. An agent that relays the read waits twice as long for its answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUEUE_LIMIT: Duration = Duration::from_secs(2);
 /// Large answers that a node sends at the same time. More would only make each of them slower.
 const TRANSFERS: usize = 2;
 /// A transfer holds up others for at most this long. After that it is the client that is slow.
@@ -42,8 +42,8 @@ pub struct LongReads {
 impl Default for LongReads {
     fn default() -> Self {
         Self {
-            queue: ReadQueue::new(PATIENCE),
-            sums: ReadQueue::new(PATIENCE),
+            queue: ReadQueue::new(QUEUE_LIMIT),
+            sums: ReadQueue::new(QUEUE_LIMIT),
             transfers: Arc::new(Semaphore::new(TRANSFERS)),
             live: RecentLiveRuns::default(),
         }
@@ -57,7 +57,7 @@ impl LongReads {
     /// Waits for a turn to send a finished answer to a question that came at `asked`. If none comes in time, the answer
     /// is sent beside the others.
     pub(super) async fn turn(&self, asked: Instant) -> Turn {
-        Turn(timeout_at(asked + PATIENCE, self.transfers.clone().acquire_owned()).await.ok().and_then(Result::ok))
+        Turn(timeout_at(asked + QUEUE_LIMIT, self.transfers.clone().acquire_owned()).await.ok().and_then(Result::ok))
     }
 
     /// Waits for a turn to read and send a large log.
@@ -129,7 +129,7 @@ impl Api {
 async fn until_applied(mut published: watch::Receiver<Published>, index: u64) -> Result<(), Busy> {
     let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= index);
     let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= index));
-    if !is_near || !timeout(PATIENCE, there).await.is_ok_and(|there| there.is_ok()) {
+    if !is_near || !timeout(QUEUE_LIMIT, there).await.is_ok_and(|there| there.is_ok()) {
         return Err(Busy("it is catching up with the leader".into()));
     }
     Ok(())

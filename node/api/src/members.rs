@@ -5,23 +5,25 @@ use pando_protocol::message::{MemberChange, MembersChanged, Reply};
 use pando_protocol::rejection::Rejection;
 
 use super::Api;
-use super::forward::Led;
+use super::forward::LeaderOutcome;
 
 impl Api {
     /// Changes the members as the leader.
-    pub(super) async fn change_members_here(&self, control: &Control, change: MemberChange) -> Led {
+    pub(super) async fn change_members_here(&self, control: &Control, change: MemberChange) -> LeaderOutcome {
         let (name, what) = (change.name().clone(), participle(&change).to_owned());
         match control.change_members(change).await {
             Ok(changed) => {
                 let members = control.members().await;
-                Led::Answered(Ok(Reply::MembersChanged(MembersChanged { changed, members })))
+                LeaderOutcome::Answered(Ok(Reply::MembersChanged(MembersChanged { changed, members })))
             }
-            Err(NotChanged::NotLeader) => Led::NotLeader,
+            Err(NotChanged::NotLeader) => LeaderOutcome::NotLeader,
             Err(NotChanged::Unknown(why)) => {
                 tracing::info!(%name, why, "the outcome of a change of members is not known");
-                Led::Lost
+                LeaderOutcome::Lost
             }
-            Err(NotChanged::Refused(why)) => Led::Answered(Err(Rejection::MembersNotChanged { name, what, why })),
+            Err(NotChanged::Refused(why)) => {
+                LeaderOutcome::Answered(Err(Rejection::MembersNotChanged { name, what, why }))
+            }
         }
     }
 }

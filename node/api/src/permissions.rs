@@ -26,9 +26,9 @@ use super::Caller;
 
 /// What a request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Deed {
+enum Access {
     /// It looks at something, and leaves it as it is.
-    Look,
+    Read,
     /// It puts messages into a mailbox, or asks what became of one.
     Produce,
     /// It changes whether or where the programs of a spec run, or delivers messages again. It loses no data.
@@ -58,8 +58,8 @@ impl Caller {
     /// The role or the path does not allow it, or the call asks for the reply of another client.
     pub fn may(&self, call: &Call) -> Result<(), Rejection> {
         match call.writes() {
-            [] => self.check_role(deed(call))?,
-            writes => writes.iter().try_for_each(|write| self.check_role(deed_of(&write.change)))?,
+            [] => self.check_role(access_for_call(call))?,
+            writes => writes.iter().try_for_each(|write| self.check_role(access_for_change(&write.change)))?,
         }
         if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
             let why = format!("{self} allows only requests about {within} and what lies below it");
@@ -98,19 +98,19 @@ impl Caller {
         Ok(())
     }
 
-    fn check_role(&self, deed: Deed) -> Result<(), Rejection> {
-        let needed = match (self.role, deed) {
+    fn check_role(&self, access: Access) -> Result<(), Rejection> {
+        let needed = match (self.role, access) {
             // A node passes on what a client asked it, after it decided here itself.
             (Role::Node | Role::Admin, _)
-            | (Role::Viewer | Role::Operator, Deed::Look)
-            | (Role::Operator, Deed::Operate)
-            | (Role::Producer, Deed::Produce) => {
+            | (Role::Viewer | Role::Operator, Access::Read)
+            | (Role::Operator, Access::Operate)
+            | (Role::Producer, Access::Produce) => {
                 return Ok(());
             }
-            (_, Deed::Look) => "viewer or admin",
-            (_, Deed::Produce) => "producer or admin",
-            (_, Deed::Operate) => "admin or operator",
-            (_, Deed::Administer) => "admin",
+            (_, Access::Read) => "viewer or admin",
+            (_, Access::Produce) => "producer or admin",
+            (_, Access::Operate) => "admin or operator",
+            (_, Access::Administer) => "admin",
         };
         let yours = self.role.as_str();
         Err(match self.token {
@@ -233,13 +233,13 @@ fn sends_outside<'s>(spec: &'s SupervisorSpec, within: &Path) -> Option<&'s Path
 }
 
 /// What a node is told whose certificate is good, and of which the cluster knows nothing: it never had a session, or was removed.
-pub(super) fn stranger(node: &NodeName) -> Rejection {
+pub(super) fn unknown_node(node: &NodeName) -> Rejection {
     let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
     Rejection::Forbidden { needed, yours: Role::Node.as_str().to_owned() }
 }
 
 // Exhaustive to the last level: whoever adds a request decides here who may ask it, before it builds again.
-fn deed(call: &Call) -> Deed {
+fn access_for_call(call: &Call) -> Access {
     match call {
         Call::Read { query, freshness: _ } => match query {
             Query::Tree(_)
@@ -268,25 +268,25 @@ fn deed(call: &Call) -> Deed {
             | Query::Key { .. }
             | Query::Scheduled { .. }
             | Query::DeadLetters { .. }
-            | Query::DeadLetter { .. } => Deed::Look,
-            Query::Asked { .. } => Deed::Produce,
-            Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => Deed::Administer,
+            | Query::DeadLetter { .. } => Access::Read,
+            Query::Asked { .. } => Access::Produce,
+            Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => Access::Administer,
         },
         // Files may hold secrets, so a viewer cannot read them either.
-        Call::Files(_) => Deed::Administer,
+        Call::Files(_) => Access::Administer,
         // Whoever reads the output takes it away from the client of the task.
-        Call::Task(_) => Deed::Administer,
-        Call::Events { .. } | Call::Logs { .. } => Deed::Look,
+        Call::Task(_) => Access::Administer,
+        Call::Events { .. } | Call::Logs { .. } => Access::Read,
         // A backup contains the secrets in specs.
-        Call::Backup | Call::StaleBackup => Deed::Administer,
-        Call::Upgrade { .. } | Call::Members(_) | Call::Certificate { .. } => Deed::Administer,
+        Call::Backup | Call::StaleBackup => Access::Administer,
+        Call::Upgrade { .. } | Call::Members(_) | Call::Certificate { .. } => Access::Administer,
         // Each write is checked by itself, so this counts only for an empty list.
-        Call::Write(_) | Call::Writes(_) => Deed::Produce,
-        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } => Deed::Operate,
+        Call::Write(_) | Call::Writes(_) => Access::Produce,
+        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } => Access::Operate,
     }
 }
 
-fn deed_of(change: &Change) -> Deed {
+fn access_for_change(change: &Change) -> Access {
     match change.operation() {
         Operation::Start(_)
         | Operation::Stop(_)
@@ -299,7 +299,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Planned(PlannedChange::Move(_))
         | Operation::Pause(_)
         | Operation::Resume(_)
-        | Operation::Redrive { .. } => Deed::Operate,
+        | Operation::Redrive { .. } => Access::Operate,
         Operation::Apply(..)
         | Operation::Delete(..)
         | Operation::Revert { .. }
@@ -312,8 +312,8 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::CancelScheduled { .. }
         | Operation::DeleteStates { .. }
         | Operation::PurgeMessages { .. }
-        | Operation::PurgeWaiting(_) => Deed::Administer,
-        Operation::Send { .. } => Deed::Produce,
+        | Operation::PurgeWaiting(_) => Access::Administer,
+        Operation::Send { .. } => Access::Produce,
     }
 }
 
@@ -330,7 +330,7 @@ mod tests {
         Caller::new("till".parse().unwrap(), role).may(call)
     }
 
-    fn look() -> Call {
+    fn read_call() -> Call {
         Call::Read { query: Query::Members, freshness: Freshness::Stale }
     }
 
@@ -350,7 +350,7 @@ mod tests {
             Call::Events { after: 0, last: None, follow: true },
             Call::Logs { path: "/shop/web".parse().unwrap(), tail: 10, follow: true, options: None },
         ];
-        for call in streams.iter().chain([&look()]) {
+        for call in streams.iter().chain([&read_call()]) {
             assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");
         }
         for call in operations() {
@@ -371,7 +371,7 @@ mod tests {
             Change::Redrive { from: path.clone(), letters: Default::default(), rate: None },
         ];
         assert_eq!(may(Role::Operator, &Call::Writes(allowed.clone().map(write).into())), Ok(()));
-        assert_eq!(may(Role::Operator, &look()), Ok(()));
+        assert_eq!(may(Role::Operator, &read_call()), Ok(()));
         let refused = [
             crate::tests::write().change,
             Change::Delete(path.tree()),
@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
-        let text = may(Role::Producer, &look()).unwrap_err().to_string();
+        let text = may(Role::Producer, &read_call()).unwrap_err().to_string();
         assert!(text.contains("role viewer or admin, but yours has the role producer"), "{text}");
         assert!(text.contains("only put messages into mailboxes") && text.contains("--identity"), "{text}");
         for call in operations() {
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn admins_and_nodes_ask_everything_and_only_nodes_open_what_is_between_nodes() {
-        for call in operations().iter().chain([&look()]) {
+        for call in operations().iter().chain([&read_call()]) {
             assert_eq!((may(Role::Admin, call), may(Role::Node, call)), (Ok(()), Ok(())));
         }
         let between_nodes =

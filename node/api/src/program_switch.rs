@@ -27,7 +27,7 @@ pub struct Upgrade(Arc<UpgradeState>);
 struct UpgradeState {
     request: Notify,
     is_wanted: AtomicBool,
-    departures: AtomicUsize,
+    announcements: AtomicUsize,
 }
 
 /// What the process does once its node has shut down.
@@ -57,7 +57,7 @@ pub struct UpgradeNotice(Upgrade);
 impl UpgradeNotice {
     /// Keeps the announcement until the node ends.
     pub fn confirm(self) {
-        self.0.0.departures.fetch_add(1, Ordering::SeqCst);
+        self.0.0.announcements.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Begins to switch to the installed program.
@@ -69,20 +69,20 @@ impl UpgradeNotice {
 
 impl Drop for UpgradeNotice {
     fn drop(&mut self) {
-        self.0.0.departures.fetch_sub(1, Ordering::SeqCst);
+        self.0.0.announcements.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl Upgrade {
     /// Announces that the node may stop soon.
     pub fn announce(&self) -> UpgradeNotice {
-        self.0.departures.fetch_add(1, Ordering::SeqCst);
+        self.0.announcements.fetch_add(1, Ordering::SeqCst);
         UpgradeNotice(self.clone())
     }
 
     /// Whether the node is stopping, or is about to.
     pub fn is_leaving(&self) -> bool {
-        self.0.departures.load(Ordering::SeqCst) > 0
+        self.0.announcements.load(Ordering::SeqCst) > 0
     }
 
     /// Waits for a request to switch programs. The caller must then shut the node down.
@@ -137,9 +137,9 @@ async fn check_installed(running: &Build) -> Result<Build, String> {
 
 /// The command that started this process, with another verb. The name of the program is resolved again, so it leads to
 /// a replaced file or along a changed link.
-fn installed(verb: &str) -> Command {
-    let mut words = std::env::args_os();
-    let mut command = Command::new(words.next().unwrap_or_default());
-    command.arg(verb).args(words.skip(1));
+fn installed(subcommand: &str) -> Command {
+    let mut args = std::env::args_os();
+    let mut command = Command::new(args.next().unwrap_or_default());
+    command.arg(subcommand).args(args.skip(1));
     command
 }

@@ -10,7 +10,7 @@ use pando_protocol::view::{ClusterRow, NodeRow};
 use pando_supervision::{Cluster, report};
 use tokio::time::Instant;
 
-use super::forward::{Forwarded, Led, no_leader};
+use super::forward::{Forwarded, LeaderOutcome, no_leader};
 use super::live::LiveScope;
 use super::{Api, reports, versions};
 
@@ -71,9 +71,9 @@ impl Api {
     }
 
     /// Answers a query as the leader.
-    pub(super) async fn read_here(&self, control: &Control, query: Query) -> Led {
+    pub(super) async fn read_here(&self, control: &Control, query: Query) -> LeaderOutcome {
         let found = self.find(control, query).await;
-        Led::Answered(found.map(|found| Reply::Found { found, view: self.view(control, true) }))
+        LeaderOutcome::Answered(found.map(|found| Reply::Found { found, view: self.view(control, true) }))
     }
 
     async fn find(&self, control: &Control, query: Query) -> Result<Found, Rejection> {

@@ -21,7 +21,7 @@ pub struct Busy(pub String);
 /// A queue of long reads. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ReadQueue {
-    patience: Duration,
+    wait_limit: Duration,
     /// The running read holds this lock, and the others get it in their order.
     turn: Arc<tokio::sync::Mutex<()>>,
     waiting: Arc<Mutex<WaitingReads>>,
@@ -38,9 +38,9 @@ enum Progress {
 }
 
 impl ReadQueue {
-    /// A queue that refuses a read if it cannot begin within `patience`.
-    pub fn new(patience: Duration) -> Self {
-        Self { patience, turn: Arc::default(), waiting: Arc::default() }
+    /// A queue that refuses a read if it cannot begin within `wait_limit`.
+    pub fn new(wait_limit: Duration) -> Self {
+        Self { wait_limit, turn: Arc::default(), waiting: Arc::default() }
     }
 
     /// Runs a read in its turn.
@@ -48,7 +48,7 @@ impl ReadQueue {
     /// # Errors
     /// The turn did not come in time.
     pub async fn alone<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
-        let turn = timeout(self.patience, self.turn.clone().lock_owned()).await.map_err(|_| too_many())?;
+        let turn = timeout(self.wait_limit, self.turn.clone().lock_owned()).await.map_err(|_| too_many())?;
         Ok(run(turn, read).await)
     }
 
@@ -64,7 +64,7 @@ impl ReadQueue {
     ) -> Result<Bytes, Busy> {
         let mut progress = self.join(question, Box::new(read))?;
         let begun = progress.wait_for(|now| !matches!(now, Progress::Waiting));
-        timeout(self.patience, begun).await.map(drop).map_err(|_| too_many())?;
+        timeout(self.wait_limit, begun).await.map(drop).map_err(|_| too_many())?;
         match progress.wait_for(|now| matches!(now, Progress::Done(_))).await.as_deref() {
             Ok(Progress::Done(answer)) => answer.clone(),
             _ => Err(Busy("a read broke off, and the log of the node says why".into())),

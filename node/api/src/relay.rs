@@ -31,9 +31,9 @@ const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
 /// The memory that a relayed read is taken to need.
 const RELAY_BYTES: usize = 512 << 10;
 
-enum Passed {
+enum RelayOutcome {
     /// This voter answers.
-    On(RelayedAnswer),
+    Answered(RelayedAnswer),
     /// This voter found no leader: another may know better.
     Unsure(Answer),
     /// This voter is busy and did nothing.
@@ -41,9 +41,9 @@ enum Passed {
     /// This voter could not read the call.
     TooOld(Rejection),
     /// This voter does not know this node: another may be asked, which has applied more.
-    Stranger,
+    UnknownNode,
     /// This voter did not get the call, so another may be asked.
-    Nothing,
+    NotSent,
     /// This voter got the call and did not answer. It may have acted on it.
     Lost,
 }
@@ -54,7 +54,7 @@ enum VoterSearch {
     /// No voter gave a good answer. This is the best one.
     Poor(Answer),
     /// No voter answered at all.
-    Nobody(Rejection),
+    NoAnswer(Rejection),
 }
 
 impl Api {
@@ -63,7 +63,7 @@ impl Api {
         match self.ask_voters(&call).await? {
             VoterSearch::Found(relayed) => Ok(Answered::Relayed(relayed)),
             VoterSearch::Poor(answer) => answer.map(Answered::Reply),
-            VoterSearch::Nobody(refusal) => Err(refusal),
+            VoterSearch::NoAnswer(refusal) => Err(refusal),
         }
     }
 
@@ -71,12 +71,12 @@ impl Api {
     pub(super) async fn relay_stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
         let mut relayed = match (self.ask_voters(&call).await?, call) {
             (VoterSearch::Found(relayed), _) => relayed,
-            (VoterSearch::Nobody(_), Call::Logs { path, tail, follow, options }) => {
+            (VoterSearch::NoAnswer(_), Call::Logs { path, tail, follow, options }) => {
                 let note = "no voter answers this node: only the lines written on this node are shown";
                 sink.send(vec![Item::Note(note.into())]).await?;
                 return self.stream_logs(path, tail, follow, options, sink).await;
             }
-            (VoterSearch::Nobody(refusal) | VoterSearch::Poor(Err(refusal)), _) => return Err(refusal.into()),
+            (VoterSearch::NoAnswer(refusal) | VoterSearch::Poor(Err(refusal)), _) => return Err(refusal.into()),
             (VoterSearch::Poor(Ok(_)), _) => return Err(StreamStop::Broken),
         };
         while let Some(body) = relayed.next_body().await.map_err(|_| StreamStop::Broken)? {
@@ -92,24 +92,26 @@ impl Api {
     async fn ask_voters(&self, call: &Call) -> Result<VoterSearch, Rejection> {
         let begun = Instant::now();
         let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
-        let (mut refused, mut best, mut was_lost, mut is_stranger) = (None, None, false, false);
+        let (mut refused, mut best, mut was_lost, mut is_unknown) = (None, None, false, false);
         let mut voters = Vec::from_iter(self.directory.voters());
         voters.sort_by_cached_key(|(name, _)| self.troubles.detours.via(name).is_some());
         for (name, address) in voters.iter().filter(|(name, _)| *name != self.own) {
-            match self.pass_on(call, name, address).await {
-                Passed::On(relayed) => return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed })),
-                Passed::Unsure(answer) => {
+            match self.relay_to(call, name, address).await {
+                RelayOutcome::Answered(relayed) => {
+                    return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed }));
+                }
+                RelayOutcome::Unsure(answer) => {
                     best = best.into_iter().chain([answer]).reduce(better);
                     if begun.elapsed() >= SEARCH_LIMIT {
                         break;
                     }
                 }
-                Passed::Stranger => is_stranger = true,
-                Passed::TooOld(refusal) => refused = Some(refusal),
-                Passed::Nothing => {}
-                Passed::Lost if may_be_repeated(call) => was_lost = true,
-                Passed::Lost => return Err(Rejection::Unknown),
-                Passed::Busy(refusal) => {
+                RelayOutcome::UnknownNode => is_unknown = true,
+                RelayOutcome::TooOld(refusal) => refused = Some(refusal),
+                RelayOutcome::NotSent => {}
+                RelayOutcome::Lost if may_be_repeated(call) => was_lost = true,
+                RelayOutcome::Lost => return Err(Rejection::Unknown),
+                RelayOutcome::Busy(refusal) => {
                     refused = Some(refusal);
                     if !may_be_long(call) || begun.elapsed() >= ELSEWHERE_IF_BUSY {
                         break;
@@ -124,21 +126,21 @@ impl Api {
             (Some(Err(Rejection::NoLeader { why, .. })), _) => Err(Rejection::NoLeader { waited, why }),
             (Some(answer), _) => Ok(VoterSearch::Poor(answer)),
             (None, Some(refusal)) => Err(refusal),
-            (None, None) => Ok(VoterSearch::Nobody(self.nobody(is_stranger, waited))),
+            (None, None) => Ok(VoterSearch::NoAnswer(self.no_answer(is_unknown, waited))),
         }
     }
 
-    async fn pass_on(&self, call: &Call, name: &NodeName, address: &str) -> Passed {
+    async fn relay_to(&self, call: &Call, name: &NodeName, address: &str) -> RelayOutcome {
         let opened = self
             .peers
             .open(if may_be_long(call) { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
             .await;
-        let Ok((mut writer, mut reader)) = opened else { return Passed::Nothing };
+        let Ok((mut writer, mut reader)) = opened else { return RelayOutcome::NotSent };
         if let Some(feature) = writer.is_for_version_1().then(|| added::beyond_protocol_1(call)).flatten() {
-            return Passed::TooOld(feature.refused_by(name));
+            return RelayOutcome::TooOld(feature.refused_by(name));
         }
         if writer.send(call).await.is_err() {
-            return Passed::Nothing;
+            return RelayOutcome::NotSent;
         }
         writer.finish();
         let limit = match call {
@@ -150,18 +152,18 @@ impl Api {
         let first = match reader.next_body().await {
             // A stream may have no items at all.
             Ok(first) if first.is_some() || call.is_stream() => first,
-            _ => return Passed::Lost,
+            _ => return RelayOutcome::Lost,
         };
         reader.limit_silence(None);
-        let poor = first.as_ref().and_then(|body| known_better(call, body));
-        poor.unwrap_or(Passed::On(RelayedAnswer { first, reader, _reserved: None }))
+        let poor = first.as_ref().and_then(|body| retryable_outcome(call, body));
+        poor.unwrap_or(RelayOutcome::Answered(RelayedAnswer { first, reader, _reserved: None }))
     }
 
-    fn nobody(&self, is_stranger: bool, waited: Duration) -> Rejection {
+    fn no_answer(&self, is_unknown: bool, waited: Duration) -> Rejection {
         let voters = self.directory.voters();
         let others: Vec<_> = voters.keys().filter(|name| **name != self.own).map(ToString::to_string).collect();
         let (own, tried) = (&self.own, others.join(", "));
-        let why = match is_stranger {
+        let why = match is_unknown {
             true => {
                 format!(
                     "{own} has had no session yet, so the voters do not accept its requests: ask a voter directly \
@@ -185,18 +187,18 @@ fn may_be_repeated(call: &Call) -> bool {
 
 /// What to make of a first body after which another voter may be asked. What the client may ask was decided here: that a voter
 /// refuses it is about this node.
-fn known_better(call: &Call, body: &[u8]) -> Option<Passed> {
+fn retryable_outcome(call: &Call, body: &[u8]) -> Option<RelayOutcome> {
     if call.is_stream() {
         return match codec::decode::<Item, FRAME_LIMIT>(body).ok()? {
-            Item::Failed(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
-            Item::Failed(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
-            Item::Failed(refusal @ Rejection::NoLeader { .. }) => Some(Passed::Unsure(Err(refusal))),
+            Item::Failed(busy @ Rejection::Busy { .. }) => Some(RelayOutcome::Busy(busy)),
+            Item::Failed(Rejection::Forbidden { .. }) => Some(RelayOutcome::UnknownNode),
+            Item::Failed(refusal @ Rejection::NoLeader { .. }) => Some(RelayOutcome::Unsure(Err(refusal))),
             _ => None,
         };
     }
     match codec::decode::<Answer, FRAME_LIMIT>(body).ok()? {
-        Err(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
-        Err(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
-        answer => call.may_be_answered_better(&answer).then_some(Passed::Unsure(answer)),
+        Err(busy @ Rejection::Busy { .. }) => Some(RelayOutcome::Busy(busy)),
+        Err(Rejection::Forbidden { .. }) => Some(RelayOutcome::UnknownNode),
+        answer => call.may_be_answered_better(&answer).then_some(RelayOutcome::Unsure(answer)),
     }
 }

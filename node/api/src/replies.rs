@@ -40,33 +40,33 @@ const DIAL_LIMIT: Duration = Duration::from_secs(1);
 const NO_TICKET: u64 = 0;
 
 /// A message to watch, and who is told of its end.
-type OwnWish = (oneshot::Sender<Asked>, AwaitedReply);
+type WatchRequest = (oneshot::Sender<Asked>, AwaitedReply);
 
 /// A handle to the watch of this node.
-pub(super) struct ReplyWatch(mpsc::Sender<OwnWish>);
+pub(super) struct ReplyWatch(mpsc::Sender<WatchRequest>);
 
 impl ReplyWatch {
     /// The handle, and the future that does the work.
     pub fn new(api: Arc<Api>) -> (Self, impl Future<Output = ()>) {
-        let (wishes, waiting) = mpsc::channel(WAITING);
-        (Self(wishes), api.watch_replies(waiting))
+        let (requests, waiting) = mpsc::channel(WAITING);
+        (Self(requests), api.watch_replies(waiting))
     }
 
     /// Waits until a message is done or dead. The result is `None` if the watch has given up, or if the reply is large.
     pub async fn ended(&self, awaited: AwaitedReply) -> Option<Asked> {
-        let (tell, told) = oneshot::channel();
-        self.0.send((tell, awaited)).await.ok()?;
-        told.await.ok()
+        let (notify, notified) = oneshot::channel();
+        self.0.send((notify, awaited)).await.ok()?;
+        notified.await.ok()
     }
 }
 
 impl Api {
-    async fn watch_replies(self: Arc<Self>, mut waiting: mpsc::Receiver<OwnWish>) {
+    async fn watch_replies(self: Arc<Self>, mut waiting: mpsc::Receiver<WatchRequest>) {
         while let Some(first) = waiting.recv().await {
-            let wishes = stream::iter([first]).chain(stream::poll_fn(|context| waiting.poll_recv(context)));
+            let requests = stream::iter([first]).chain(stream::poll_fn(|context| waiting.poll_recv(context)));
             match self.control.as_ref().filter(|control| control.leads()) {
-                Some(control) => watch_state(control, wishes, tell_sender).await,
-                None => _ = self.watch_leader(wishes).await,
+                Some(control) => watch_state(control, requests, notify_sender).await,
+                None => _ = self.watch_leader(requests).await,
             }
             // If the leader cannot be reached, each of these would try it in turn.
             while waiting.try_recv().is_ok() {}
@@ -74,7 +74,7 @@ impl Api {
     }
 
     /// Has the leader watch messages, until it ends the stream or falls silent.
-    async fn watch_leader(&self, wishes: impl Stream<Item = OwnWish>) -> Option<()> {
+    async fn watch_leader(&self, requests: impl Stream<Item = WatchRequest>) -> Option<()> {
         let (leader, address) = self.other_leader().await?;
         let (mut writer, mut reader) =
             self.peers.open(Lane::Call, Channel::Peer, &leader, &address, DIAL_LIMIT).await.ok()?;
@@ -83,12 +83,12 @@ impl Api {
         let open = Mutex::new(BTreeMap::new());
         let open = || open.lock().unwrap_or_else(PoisonError::into_inner);
         let writing = async {
-            let (mut batches, mut ticket) = (pin!(wishes.ready_chunks(WAITING)), NO_TICKET);
+            let (mut batches, mut ticket) = (pin!(requests.ready_chunks(WAITING)), NO_TICKET);
             while let Some(batch) = batches.next().await {
                 let mut frames = Vec::with_capacity(batch.len());
-                for (tell, awaited) in batch {
+                for (notify, awaited) in batch {
                     ticket += 1;
-                    open().insert(ticket, tell);
+                    open().insert(ticket, notify);
                     frames.push((ticket, awaited));
                 }
                 writer.send_all(&frames).await.ok()?;
@@ -97,8 +97,8 @@ impl Api {
         };
         let reading = async {
             while let Ok(Some((ticket, asked))) = reader.next::<(u64, Option<Asked>)>().await {
-                if let Some(tell) = open().remove(&ticket) {
-                    tell_sender(tell, asked);
+                if let Some(notify) = open().remove(&ticket) {
+                    notify_sender(notify, asked);
                 }
             }
         };
@@ -127,14 +127,14 @@ impl Api {
         let Some(control) = &self.control else { return };
         reader.limit_silence(None);
         // Each item answers one wish, and the other node bounds its wishes.
-        let (tell, mut told) = mpsc::unbounded_channel::<(u64, Option<Asked>)>();
-        let watching = watch_state(control, stream::unfold(reader, next_wish), move |ticket, asked| {
-            _ = tell.send((ticket, asked));
+        let (notify, mut notified) = mpsc::unbounded_channel::<(u64, Option<Asked>)>();
+        let watching = watch_state(control, stream::unfold(reader, next_request), move |ticket, asked| {
+            _ = notify.send((ticket, asked));
         });
         let writing = async move {
             loop {
                 let mut frames = Vec::new();
-                match timeout(REVIEW_EVERY, told.recv_many(&mut frames, 64)).await {
+                match timeout(REVIEW_EVERY, notified.recv_many(&mut frames, 64)).await {
                     Ok(0) => return writer.finish(),
                     Ok(_) => {}
                     Err(_) => frames.push((NO_TICKET, None)),
@@ -148,14 +148,14 @@ impl Api {
     }
 }
 
-async fn next_wish(mut reader: FrameReader) -> Option<((u64, AwaitedReply), FrameReader)> {
-    let wish = reader.next().await.ok()??;
-    Some((wish, reader))
+async fn next_request(mut reader: FrameReader) -> Option<((u64, AwaitedReply), FrameReader)> {
+    let request = reader.next().await.ok()??;
+    Some((request, reader))
 }
 
-fn tell_sender(tell: oneshot::Sender<Asked>, asked: Option<Asked>) {
+fn notify_sender(notify: oneshot::Sender<Asked>, asked: Option<Asked>) {
     // The sender may have given up.
-    _ = asked.map(|asked| tell.send(asked));
+    _ = asked.map(|asked| notify.send(asked));
 }
 
 /// The watched messages of one mailbox.
@@ -168,11 +168,11 @@ struct WatchedMailbox<T> {
 /// Watches messages in the state of this node. It returns if the node no longer leads, or has nothing to watch for a while.
 async fn watch_state<T>(
     control: &Control,
-    wishes: impl Stream<Item = (T, AwaitedReply)>,
-    mut tell: impl FnMut(T, Option<Asked>),
+    requests: impl Stream<Item = (T, AwaitedReply)>,
+    mut notify: impl FnMut(T, Option<Asked>),
 ) {
-    let (mut wishes, mut published, mut leadership) =
-        (pin!(wishes), control.published.clone(), control.leadership.clone());
+    let (mut requests, mut published, mut leadership) =
+        (pin!(requests), control.published.clone(), control.leadership.clone());
     let mut mailboxes = BTreeMap::<Path, WatchedMailbox<T>>::new();
     let (mut review_at, mut is_idle) = (Instant::now() + REVIEW_EVERY, false);
     while control.leads() {
@@ -181,8 +181,8 @@ async fn watch_state<T>(
             () = sleep_until(review_at) => true,
             Ok(()) = leadership.changed() => continue,
             Ok(()) = published.changed(), if !mailboxes.is_empty() => false,
-            wish = wishes.next() => {
-                let Some((ticket, awaited)) = wish else { return };
+            request = requests.next() => {
+                let Some((ticket, awaited)) = request else { return };
                 is_idle = false;
                 let cluster = control.cluster();
                 match state_of(&cluster, &awaited) {
@@ -191,7 +191,7 @@ async fn watch_state<T>(
                         let mailbox = mailboxes.entry(awaited.of.clone()).or_insert(new);
                         mailbox.messages.push((ticket, awaited, Instant::now() + WATCH_LIMIT));
                     }
-                    ended => tell(ticket, unless_large(ended)),
+                    ended => notify(ticket, unless_large(ended)),
                 }
                 continue;
             }
@@ -204,10 +204,10 @@ async fn watch_state<T>(
             }
             for (ticket, awaited, until) in std::mem::take(&mut mailbox.messages) {
                 match state_of(&cluster, &awaited) {
-                    ended @ (Asked::Done { .. } | Asked::Dead { .. }) => tell(ticket, unless_large(ended)),
+                    ended @ (Asked::Done { .. } | Asked::Dead { .. }) => notify(ticket, unless_large(ended)),
                     // A new leader may not have applied the message yet, so this is not an answer.
-                    Asked::Unknown if is_review => tell(ticket, None),
-                    _ if now >= until => tell(ticket, None),
+                    Asked::Unknown if is_review => notify(ticket, None),
+                    _ if now >= until => notify(ticket, None),
                     _ => mailbox.messages.push((ticket, awaited, until)),
                 }
             }

@@ -17,7 +17,7 @@ use super::{Api, mismatch};
 use crate::program_switch::{self, CHECK_LIMIT};
 
 /// The time for the way to the node and back.
-const TRAVEL: Duration = Duration::from_secs(2);
+const ROUND_TRIP: Duration = Duration::from_secs(2);
 
 impl Api {
     pub(super) async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Answer {
@@ -25,7 +25,7 @@ impl Api {
             return self.upgrade_here(restart, force).await;
         }
         let address = self.address_of(&node).await?;
-        match self.peers.ask(&node, &address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + TRAVEL).await {
+        match self.peers.ask(&node, &address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + ROUND_TRIP).await {
             Ok(PeerAnswer::Led(answer)) => answer,
             Err(error) if !restart || error.kind() == ErrorKind::ConnectionRefused => {
                 let why = format!("does not answer at {address}: {error}; check that it is running");
@@ -55,14 +55,14 @@ impl Api {
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
             // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
-            let departure = self.upgrade.announce();
+            let notice = self.upgrade.announce();
             if !force
                 && self.holds_state()
                 && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)
             {
                 return Err(refusal(why));
             }
-            departure.upgrade();
+            notice.upgrade();
         }
         Ok(Reply::Installed(installed))
     }
@@ -81,7 +81,7 @@ impl Api {
     async fn ask_whether_it_stays(&self, mut voter: MemberRow) -> MemberRow {
         let build = self.control.as_ref().and_then(|control| control.builds.of(&voter.name));
         if voter.name != self.own && build.is_none_or(|build| build.rules >= added::UPGRADE.since) {
-            let answer = self.peers.ask(&voter.name, &voter.address, &PeerCall::IsLeaving, TRAVEL).await;
+            let answer = self.peers.ask(&voter.name, &voter.address, &PeerCall::IsLeaving, ROUND_TRIP).await;
             voter.answers = Some(matches!(answer, Ok(PeerAnswer::IsLeaving(false))));
         }
         voter

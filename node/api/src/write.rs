@@ -12,7 +12,7 @@ use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::time::Instant;
 
-use super::forward::{Led, WRITE_LIMIT};
+use super::forward::{LeaderOutcome, WRITE_LIMIT};
 use super::{Api, versions};
 
 /// A leader has this long to be found. The client asks again, here or elsewhere, for as long as *its* user will wait.
@@ -20,7 +20,7 @@ pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);
 /// A leader with a majority gives a write up if its log stands still for this long. An fsync may take a few seconds.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
 /// A waiting write looks this often whether the log moves.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(500);
 
 impl Api {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
@@ -104,12 +104,12 @@ impl Api {
     }
 
     /// Applies a write as the leader.
-    pub(super) async fn write_here(&self, control: &Control, write: Write) -> Led {
+    pub(super) async fn write_here(&self, control: &Control, write: Write) -> LeaderOutcome {
         let outcome = unless_log_stalls(control, control.propose(Command::Write(write))).await;
         match answer_to(outcome.unwrap_or(Err(NotProposed::Unknown))) {
-            Ok(answer) => Led::Answered(answer),
-            Err(NotProposed::NotLeader) => Led::NotLeader,
-            Err(NotProposed::Unknown) => Led::Lost,
+            Ok(answer) => LeaderOutcome::Answered(answer),
+            Err(NotProposed::NotLeader) => LeaderOutcome::NotLeader,
+            Err(NotProposed::Unknown) => LeaderOutcome::Lost,
         }
     }
 }
@@ -120,7 +120,7 @@ async fn unless_log_stalls<T>(control: &Control, writing: impl Future<Output = T
     let position = || (control.published.borrow().applied, control.instruments.replication.count());
     let (mut seen, mut moved) = (position(), Instant::now());
     loop {
-        if let Ok(written) = tokio::time::timeout(LOOK, &mut writing).await {
+        if let Ok(written) = tokio::time::timeout(POLL_EVERY, &mut writing).await {
             return Some(written);
         }
         if std::mem::replace(&mut seen, position()) != seen {

@@ -22,21 +22,21 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
     let mut applies = Applies::new(cluster);
     let mut letters = TracedDeadLetters::of(&control.published.borrow().cluster);
     // Cluster time, as it was when the newest event came.
-    let (mut heard, mut at) = (Duration::ZERO, Instant::now());
-    let tell = |ended: Vec<Span>| {
+    let (mut event_time, mut at) = (Duration::ZERO, Instant::now());
+    let export = |ended: Vec<Span>| {
         if control.leads() {
             ended.into_iter().for_each(|span| traces.end(span));
         }
     };
     loop {
-        let late = applies.next_late();
-        let due = late.map(|late| at + late.saturating_sub(heard));
+        let deadline = applies.next_deadline();
+        let due = deadline.map(|deadline| at + deadline.saturating_sub(event_time));
         let received = tokio::select! {
             biased;
             received = feed.recv() => received,
             // What waits for room in a quiet cluster makes no event that would end its trace.
             () = until(due) => {
-                tell(late.map(|late| applies.late(late)).unwrap_or_default());
+                export(deadline.map(|deadline| applies.expire(deadline)).unwrap_or_default());
                 continue;
             }
         };
@@ -54,8 +54,8 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
         let state = control.published.borrow().cluster.clone();
         let mut ended = Vec::new();
         for event in events.iter() {
-            ended.extend(applies.hear(event, &state));
-            (heard, at) = (event.at, Instant::now());
+            ended.extend(applies.handle_event(event, &state));
+            (event_time, at) = (event.at, Instant::now());
         }
         let is_of_letters = |kind| {
             matches!(
@@ -65,9 +65,9 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
         };
         let changed = events.iter().filter(|event| is_of_letters(event.kind)).filter_map(|event| event.path.as_ref());
         for mailbox in changed.collect::<BTreeSet<_>>() {
-            ended.extend(letters.look(mailbox, &state));
+            ended.extend(letters.new_spans(mailbox, &state));
         }
-        tell(ended);
+        export(ended);
     }
 }
 

@@ -65,7 +65,7 @@ pub struct Here {
     /// The length of its lease.
     pub lease: Duration,
     /// The room on the disk of its data folder, where that is known.
-    pub room: Option<DiskSpace>,
+    pub disk_space: Option<DiskSpace>,
     /// When its certificate expires.
     pub certificate_end: SystemTime,
     /// Its memory.
@@ -251,7 +251,7 @@ fn of_voter(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessV
     );
 }
 
-fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, .. }: &Here) {
+fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certificate_end, .. }: &Here) {
     let expires: Gauge = Gauge::default();
     let end = certificate_end.duration_since(UNIX_EPOCH).unwrap_or_default();
     expires.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
@@ -261,7 +261,7 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
         Unit::Seconds,
         expires,
     );
-    if let Some(DiskSpace { free, size }) = room {
+    if let Some(DiskSpace { free, size }) = disk_space {
         for (name, help, bytes) in [
             (
                 "disk_free",
@@ -372,7 +372,7 @@ mod tests {
             abilities: Default::default(),
             presence: Presence::default(),
             lease,
-            room: None,
+            disk_space: None,
             certificate_end: UNIX_EPOCH,
             memory: Memory::new(None),
             runs: Vec::new(),
@@ -405,18 +405,18 @@ mod tests {
                 by: None,
             };
             plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-            let told = |leader: Option<&str>| {
+            let rendered = |leader: Option<&str>| {
                 let leader = leader.map(|name| name.parse().unwrap());
                 let view = FreshnessView { has_caught_up: true, leader, confirmed_at: Instant::now() };
                 metrics(Some((&plane.control, &view)), &here())
             };
-            let confirmed = told(Some("n1"));
+            let confirmed = rendered(Some("n1"));
             for cause in ["crash", "unhealthy", "start_failed"] {
                 let series = format!("\npando_restarts_total{{path=\"/t/a\",cause=\"{cause}\"}} 0\n");
                 assert!(confirmed.contains(&series), "{confirmed}");
             }
             assert!(confirmed.contains("\npando_endings_total{path=\"/t\",cause=\"escalated\"} 0\n"), "{confirmed}");
-            let alone = told(None);
+            let alone = rendered(None);
             assert!(!alone.contains("/t") && alone.contains("\npando_view_age_seconds "), "{alone}");
         });
     }

@@ -96,11 +96,11 @@ impl Dashboard {
             "stored-log" => Some(Arc::new(stored_log::search(&self.api, caller, &address).await?)),
             _ => None,
         };
-        let mut visit = PageVisit { survey, address, caller: caller.clone(), tail, stored, remote, complaint: None };
+        let mut visit = PageVisit { survey, address, caller: caller.clone(), tail, stored, remote, error_banner: None };
         if is_action && request.form.is_some() {
             match action::submit(&self.api, &inspection, &visit).await? {
                 Submitted::Done(next) => return Ok(PageResponse::redirect(&next.to_string())),
-                Submitted::Again(complaint) => visit.complaint = Some(complaint),
+                Submitted::Again(error_banner) => visit.error_banner = Some(error_banner),
             }
         }
         let frame = PageFrame { view: Some(view.clone()), version, ..self.frame(Some(caller)) };

@@ -8,12 +8,12 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, Parser};
 
 /// Parses the command line and the environment, or exits with a usage error. Calls `warn` for each ignored variable.
-pub fn parse<T: Parser>(words: &[OsString], warn: impl Fn(String)) -> T {
+pub fn parse<T: Parser>(args: &[OsString], warn: impl Fn(String)) -> T {
     let variables: Vec<_> = env::vars_os().collect();
     ignored_variables::<T>(&variables).into_iter().for_each(warn);
     let mut command = command_for::<T>(&variables);
-    let parsed = command.try_get_matches_from_mut(words).and_then(|matches| T::from_arg_matches(&matches));
-    parsed.unwrap_or_else(|error| exit(&with_variables(error, &command, words)))
+    let parsed = command.try_get_matches_from_mut(args).and_then(|matches| T::from_arg_matches(&matches));
+    parsed.unwrap_or_else(|error| exit(&with_variables(error, &command, args)))
 }
 
 /// Returns a warning for each `PANDO_NODE_*` variable in `variables` that has a value, but that no flag reads.
@@ -65,10 +65,10 @@ fn is_blank(value: &OsStr) -> bool {
 }
 
 /// Adds the variable to each flag that the error names, unless the flag was given on the command line.
-fn with_variables(mut error: clap::Error, command: &Command, words: &[OsString]) -> clap::Error {
+fn with_variables(mut error: clap::Error, command: &Command, args: &[OsString]) -> clap::Error {
     let name = |usage: &String| {
         let long = usage.split(' ').next().unwrap_or_default();
-        let is_given = words.iter().any(|word| word.to_string_lossy().split('=').next() == Some(long));
+        let is_given = args.iter().any(|arg| arg.to_string_lossy().split('=').next() == Some(long));
         let flag = command.get_arguments().find(|flag| flag.get_long() == long.strip_prefix("--"));
         match flag.and_then(Arg::get_env).filter(|_| !is_given) {
             Some(variable) => format!("{} or {usage}", variable.display()),

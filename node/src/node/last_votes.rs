@@ -13,11 +13,11 @@ use pando_supervision::Cluster;
 use tokio::time::Instant;
 
 /// Others that were told in the same moment have this long to say so.
-const SAY_SO_LIMIT: Duration = Duration::from_secs(1);
+const ANNOUNCE_LIMIT: Duration = Duration::from_secs(1);
 /// After this no other node still stops anything with our help.
-const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(CONFIRMATION_LIMIT).saturating_add(SAY_SO_LIMIT);
+const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(CONFIRMATION_LIMIT).saturating_add(ANNOUNCE_LIMIT);
 /// What is waited for is looked at this often, besides whenever the state changes.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Returns when no other node needs this voter any more, which was told to go at `requested`.
 pub async fn until_not_needed(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
@@ -25,49 +25,49 @@ pub async fn until_not_needed(control: &Control, freshness: &FreshnessTracker, r
     let asking = async {
         loop {
             freshness.view().await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     };
     tokio::select! {
         biased;
-        () = watch_need(control, freshness, requested, lease) => {}
+        () = poll_until_not_needed(control, freshness, requested, lease) => {}
         () = asking => {}
     }
 }
 
-async fn watch_need(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
+async fn poll_until_not_needed(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
     let mut published = control.published.clone();
     loop {
         let without_since = control.leadership.borrow().without_since;
         let cluster = published.borrow_and_update().cluster.clone();
-        let need = VoteNeed {
+        let times = ShutdownTimes {
             since_request: requested.elapsed(),
             // Raft goes on naming the last leader on a voter that is left alone, so the age of the view counts too.
             without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()).max(freshness.seen().age()),
             lease,
         };
-        if !need.of_others(&cluster, &control.own) {
+        if !times.is_vote_needed(&cluster, &control.own) {
             return;
         }
         tokio::select! {
             biased;
             changed = published.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_EVERY) => {}
         }
     }
 }
 
 /// What decides besides the state.
 #[derive(Debug, Clone, Copy)]
-struct VoteNeed {
+struct ShutdownTimes {
     since_request: Duration,
     without_leader: Duration,
     lease: Duration,
 }
 
-impl VoteNeed {
+impl ShutdownTimes {
     /// Whether another node may still need the vote of `own`.
-    fn of_others(self, cluster: &Cluster, own: &NodeName) -> bool {
+    fn is_vote_needed(self, cluster: &Cluster, own: &NodeName) -> bool {
         // Without a leader for a lease nothing runs anywhere that could still be stopped with grace.
         if self.since_request >= STAY_LIMIT || self.without_leader >= self.lease {
             return false;
@@ -78,7 +78,7 @@ impl VoteNeed {
             .filter(|(name, _)| *name != own)
             .flat_map(|(_, node)| node.sessions.values())
             .peekable();
-        if self.since_request < SAY_SO_LIMIT {
+        if self.since_request < ANNOUNCE_LIMIT {
             return sessions.peek().is_some();
         }
         sessions.any(|session| session.leaving)
@@ -116,14 +116,15 @@ mod tests {
         cluster
     }
 
-    fn says(cluster: &mut Cluster, node: &str, session: u64, number: u64, observation: Observation) {
+    fn observe(cluster: &mut Cluster, node: &str, session: u64, number: u64, observation: Observation) {
         let command = Command::Observe { node: name(node), session: SessionId(session), number, observation };
         assert!(apply(cluster, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome.is_ok());
     }
 
     fn needed(cluster: &Cluster, since_request: u64, without_leader: u64) -> bool {
         let [since_request, without_leader] = [since_request, without_leader].map(Duration::from_millis);
-        VoteNeed { since_request, without_leader, lease: Duration::from_secs(2) }.of_others(cluster, &name("n1"))
+        ShutdownTimes { since_request, without_leader, lease: Duration::from_secs(2) }
+            .is_vote_needed(cluster, &name("n1"))
     }
 
     #[test]
@@ -131,11 +132,11 @@ mod tests {
         let mut cluster = cluster(&["n1", "n2", "n3"]);
         assert!(needed(&cluster, 500, 0), "n2 may be about to say that it goes");
         assert!(!needed(&cluster, 1_000, 0), "nobody else goes");
-        says(&mut cluster, "n2", 2, 1, Observation::Leaving);
+        observe(&mut cluster, "n2", 2, 1, Observation::Leaving);
         assert!(needed(&cluster, 29_000, 0));
         assert!(!needed(&cluster, 33_000, 0), "its children had their time");
         assert!(needed(&cluster, 5_000, 1_999) && !needed(&cluster, 5_000, 2_000), "nothing runs without a leader");
-        says(&mut cluster, "n2", 2, 2, Observation::Left);
+        observe(&mut cluster, "n2", 2, 2, Observation::Left);
         assert!(!needed(&cluster, 5_000, 0));
     }
 
@@ -143,7 +144,7 @@ mod tests {
     fn a_node_alone_or_with_others_that_are_down_goes_at_once() {
         assert!(!needed(&cluster(&["n1"]), 0, 0));
         let mut cluster = cluster(&["n1", "n2"]);
-        says(&mut cluster, "n2", 2, 1, Observation::Left);
+        observe(&mut cluster, "n2", 2, 1, Observation::Left);
         assert!(!needed(&cluster, 0, 0));
     }
 }

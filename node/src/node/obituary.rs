@@ -15,20 +15,20 @@ use crate::config::{Config, Times};
 use crate::host::Host;
 
 /// Tells the guard of each change of the voters and of the cluster id.
-pub(super) async fn tell_guard(
+pub(super) async fn keep_guard_updated(
     children: ChildProcesses,
     own: NodeName,
     directory: Directory,
     affiliation: Affiliation,
 ) {
-    let (mut known, mut card) = (directory.watch(), affiliation.watch());
+    let (mut known, mut handshake) = (directory.watch(), affiliation.watch());
     loop {
         let cluster = affiliation.id();
-        children.order(ChildOrder::SetVoters(voters_to_tell(&own, &directory, cluster)));
+        children.order(ChildOrder::SetVoters(obituary_recipients(&own, &directory, cluster)));
         tokio::select! {
             biased;
             changed = known.changed() => if changed.is_err() { return },
-            _ = card.wait_for(|card| card.cluster != cluster) => {}
+            _ = handshake.wait_for(|handshake| handshake.cluster != cluster) => {}
         }
     }
 }
@@ -45,7 +45,7 @@ pub(super) async fn report_loss(
     let configuration = Configuration {
         node: config.name.clone(),
         identity: config.identity.as_os_str().as_bytes().to_vec(),
-        voters: voters_to_tell(&config.name, directory, cluster),
+        voters: obituary_recipients(&config.name, directory, cluster),
         obituary_limit: obituary_limit(&config.times),
     };
     host.report_loss(configuration, lost.known_over().to_vec()).await;
@@ -57,7 +57,11 @@ pub(super) fn obituary_limit(times: &Times) -> Duration {
 }
 
 /// A dead node's own control plane is dead too: the others are asked first.
-pub(super) fn voters_to_tell(own: &NodeName, directory: &Directory, cluster: Option<ClusterId>) -> Vec<VoterAddress> {
+pub(super) fn obituary_recipients(
+    own: &NodeName,
+    directory: &Directory,
+    cluster: Option<ClusterId>,
+) -> Vec<VoterAddress> {
     let (own, others): (Vec<_>, Vec<_>) = directory.voters().into_iter().partition(|(name, _)| name == own);
     others.into_iter().chain(own).map(|(name, address)| VoterAddress { name, address, cluster }).collect()
 }

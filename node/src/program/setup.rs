@@ -158,13 +158,13 @@ fn write_identity(folder: &Path, node: &NodeFile) -> io::Result<()> {
 
 /// A running node loads a new certificate by itself, so it restarts only for new settings.
 fn start(has_new_settings: bool) -> Result<()> {
-    for verb in ["enable", if has_new_settings { "restart" } else { "start" }] {
-        let status = Command::new("systemctl").args([verb, "--quiet", SERVICE]).status();
+    for subcommand in ["enable", if has_new_settings { "restart" } else { "start" }] {
+        let status = Command::new("systemctl").args([subcommand, "--quiet", SERVICE]).status();
         let status =
             status.context("the files are written, but systemctl cannot run; without systemd, add --no-start")?;
         ensure!(
             status.success(),
-            "the files are written, but `systemctl {verb} {SERVICE}` has failed: `journalctl -u {SERVICE} -n 20` says \
+            "the files are written, but `systemctl {subcommand} {SERVICE}` has failed: `journalctl -u {SERVICE} -n 20` says \
              why. The user {USER} must own the folder identity"
         );
     }

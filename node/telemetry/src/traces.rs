@@ -30,10 +30,10 @@ pub use self::sending::{Sending, TRACEPARENT};
 
 /// Where spans go, or nowhere. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Traces(Option<Arc<On>>);
+pub struct Traces(Option<Arc<ActiveTraces>>);
 
 #[derive(Debug)]
-struct On {
+struct ActiveTraces {
     sink: Box<dyn SpanSink>,
     share: f64,
 }
@@ -74,7 +74,7 @@ impl Traces {
 
     /// Gives them to a sink.
     pub fn into_sink(sink: Box<dyn SpanSink>, share: f64) -> Self {
-        Self(Some(Arc::new(On { sink, share })))
+        Self(Some(Arc::new(ActiveTraces { sink, share })))
     }
 
     /// Whether anybody wants them.

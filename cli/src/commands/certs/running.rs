@@ -53,7 +53,9 @@ pub async fn without_revoked(authority: &Authority, mut folders: Vec<PathBuf>, t
         let own =
             context::resolve(target, &Environment::of_process()).ok().and_then(|own| own.identity.canonicalize().ok());
         folders.retain(|folder| folder.canonicalize().ok() == own);
-        stderr::say("the revoked certificates are not known yet: run this command again for the other folders");
+        stderr::eprint_message(
+            "the revoked certificates are not known yet: run this command again for the other folders",
+        );
         return folders;
     };
     folders.retain(|folder| {
@@ -61,7 +63,10 @@ pub async fn without_revoked(authority: &Authority, mut folders: Vec<PathBuf>, t
         let made = Identity::load(folder).map_or(0, |identity| made_at(&[identity.certificate().into()]));
         let is_revoked = revoked.iter().any(|one| one.name == holder.name && made <= one.until);
         if is_revoked {
-            stderr::say(format_args!("{} is not renewed, because its certificate is revoked", folder.display()));
+            stderr::eprint_message(format_args!(
+                "{} is not renewed, because its certificate is revoked",
+                folder.display()
+            ));
         }
         !is_revoked
     });
@@ -87,7 +92,7 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     .await?;
     // Certificates count in whole seconds. One that the next command makes must be younger than the revocation.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    stderr::say(format_args!(
+    stderr::eprint_message(format_args!(
         "this covers no certificate of a node, and no token: `pando events` shows whether {name} has created any"
     ));
     output::emit(&format!("all certificates of {name} that have been made until now are revoked\n"))

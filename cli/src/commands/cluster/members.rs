@@ -17,13 +17,13 @@ use crate::output::{self, Cell, OutputFormat, Style, Table};
 #[command(args_conflicts_with_subcommands = true)]
 pub struct MembersCommand {
     #[command(subcommand)]
-    change: Option<MembersVerb>,
+    change: Option<MembersSubcommand>,
     #[command(flatten)]
     reading: Reading,
 }
 
 #[derive(Debug, Subcommand)]
-enum MembersVerb {
+enum MembersSubcommand {
     /// Adds a node as a learner; the node must have been started with --join
     Add {
         /// The node, as in its certificate
@@ -53,9 +53,9 @@ impl MembersCommand {
         let Self { change, reading } = self;
         let change = match change {
             None => return show(target, reading).await,
-            Some(MembersVerb::Add { name, address }) => MemberChange::Add { name, address },
-            Some(MembersVerb::Promote { name }) => MemberChange::Promote(name),
-            Some(MembersVerb::Remove { name }) => MemberChange::Remove(name),
+            Some(MembersSubcommand::Add { name, address }) => MemberChange::Add { name, address },
+            Some(MembersSubcommand::Promote { name }) => MemberChange::Promote(name),
+            Some(MembersSubcommand::Remove { name }) => MemberChange::Remove(name),
         };
         with(target, async |connection| {
             let changed = connection.change_members(change.clone()).await?;
@@ -129,18 +129,18 @@ fn outcome(change: &MemberChange, changed: &MembersChanged, goes_on: bool) -> St
             "{name} is a learner{already}; once it has caught up (`pando cluster members`), `pando cluster members promote \
              {name}` makes it a voter\n"
         ),
-        MemberChange::Promote(_) => format!("{name} is a voter{already}; {}\n", endurance(&voters)),
+        MemberChange::Promote(_) => format!("{name} is a voter{already}; {}\n", fault_tolerance(&voters)),
         MemberChange::Remove(_) if !changed => format!("{name} is not a member, so there was nothing to do\n"),
         MemberChange::Remove(_) => format!(
             "{name} is no longer a member{}; {}\nremove it from --voters and from the endpoints of clients\n",
             if goes_on { " and keeps running as an agent" } else { "" },
-            endurance(&voters)
+            fault_tolerance(&voters)
         ),
     }
 }
 
 /// How many more of these voters may be lost: those that do not answer are lost already.
-fn endurance(voters: &[&MemberRow]) -> String {
+fn fault_tolerance(voters: &[&MemberRow]) -> String {
     let count = voters.len();
     let silent: Vec<&str> =
         voters.iter().filter(|voter| voter.answers == Some(false)).map(|voter| voter.name.as_str()).collect();
@@ -183,34 +183,34 @@ n3      learner  unknown  unknown  n3:7400  77
     #[test]
     fn a_change_says_what_is_so_now_and_what_comes_next() {
         let name: NodeName = "n2".parse().unwrap();
-        let say = |change, changed| outcome(&change, &MembersChanged { changed, members: members() }, true);
+        let eprint_message = |change, changed| outcome(&change, &MembersChanged { changed, members: members() }, true);
         let add = MemberChange::Add { name: "n3".parse().unwrap(), address: "n3:7400".into() };
-        assert!(say(add.clone(), true).contains("n3 is a learner; once it has caught up"));
-        assert!(say(add, false).contains("is a learner already"));
-        let promoted = say(MemberChange::Promote(name.clone()), true);
+        assert!(eprint_message(add.clone(), true).contains("n3 is a learner; once it has caught up"));
+        assert!(eprint_message(add, false).contains("is a learner already"));
+        let promoted = eprint_message(MemberChange::Promote(name.clone()), true);
         assert_eq!(promoted, "n2 is a voter; 2 voters survive the loss of 0 more; not answering now: n2\n");
-        assert!(say(MemberChange::Remove(name.clone()), true).contains("keeps running as an agent"));
-        assert!(say(MemberChange::Remove(name.clone()), false).contains("nothing to do"));
+        assert!(eprint_message(MemberChange::Remove(name.clone()), true).contains("keeps running as an agent"));
+        assert!(eprint_message(MemberChange::Remove(name.clone()), false).contains("nothing to do"));
         let gone = outcome(&MemberChange::Remove(name), &MembersChanged { changed: true, members: members() }, false);
         assert!(gone.starts_with("n2 is no longer a member; "), "{gone}");
     }
 
     #[test]
     fn voters_that_are_lost_already_count_for_no_loss_that_is_survived() {
-        let endurance = |voters: usize, silent: usize| {
+        let fault_tolerance = |voters: usize, silent: usize| {
             let voter =
                 |nth| MemberRow { answers: Some(nth > silent), ..member(&format!("n{nth}"), MemberRole::Voter) };
             let voters: Vec<MemberRow> = (1..=voters).map(voter).collect();
-            endurance(&voters.iter().collect::<Vec<_>>())
+            fault_tolerance(&voters.iter().collect::<Vec<_>>())
         };
-        assert_eq!(endurance(1, 0), "1 voter survives the loss of 0");
+        assert_eq!(fault_tolerance(1, 0), "1 voter survives the loss of 0");
         assert_eq!(
-            endurance(2, 0),
+            fault_tolerance(2, 0),
             "2 voters survive the loss of 0, the same as with one voter fewer: an odd number is better"
         );
-        assert_eq!(endurance(5, 0), "5 voters survive the loss of 2");
-        assert_eq!(endurance(3, 1), "3 voters survive the loss of 0 more; not answering now: n1");
-        assert_eq!(endurance(5, 1), "5 voters survive the loss of 1 more; not answering now: n1");
-        assert_eq!(endurance(5, 3), "5 voters survive the loss of 0 more; not answering now: n1, n2, n3");
+        assert_eq!(fault_tolerance(5, 0), "5 voters survive the loss of 2");
+        assert_eq!(fault_tolerance(3, 1), "3 voters survive the loss of 0 more; not answering now: n1");
+        assert_eq!(fault_tolerance(5, 1), "5 voters survive the loss of 1 more; not answering now: n1");
+        assert_eq!(fault_tolerance(5, 3), "5 voters survive the loss of 0 more; not answering now: n1, n2, n3");
     }
 }

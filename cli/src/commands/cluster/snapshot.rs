@@ -23,11 +23,11 @@ use crate::{human, stderr, timestamp, values};
 #[derive(Debug, Args)]
 pub struct SnapshotCommand {
     #[command(subcommand)]
-    verb: SnapshotVerb,
+    subcommand: SnapshotSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum SnapshotVerb {
+enum SnapshotSubcommand {
     /// Saves a backup of the running cluster into a file that only you can read
     Save {
         /// The file, or - for standard output; an older backup of this name is replaced once the new one is complete
@@ -63,20 +63,22 @@ impl SnapshotCommand {
     /// # Errors
     /// The file cannot be used, or the cluster refuses or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        match self.verb {
-            SnapshotVerb::Save { file, stale } => {
+        match self.subcommand {
+            SnapshotSubcommand::Save { file, stale } => {
                 let summary = with(target, async |connection| save::save(connection, &file, stale).await).await?;
                 if is_standard_stream(&file) {
-                    stderr::say(format_args!("saved {}", contents(&summary)));
+                    stderr::eprint_message(format_args!("saved {}", contents(&summary)));
                     return Ok(());
                 }
                 output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
             }
-            SnapshotVerb::Inspect { file, output: OutputFormat::Table } => {
+            SnapshotSubcommand::Inspect { file, output: OutputFormat::Table } => {
                 output::emit(&render(&verified(&file)?.summary))
             }
-            SnapshotVerb::Inspect { file, output: OutputFormat::Json } => output::emit_json(&verified(&file)?.summary),
-            SnapshotVerb::Restore { file, tree: Some(tree) } => {
+            SnapshotSubcommand::Inspect { file, output: OutputFormat::Json } => {
+                output::emit_json(&verified(&file)?.summary)
+            }
+            SnapshotSubcommand::Restore { file, tree: Some(tree) } => {
                 let mut backup = verified(&file)?.only(tree.clone());
                 with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
                 output::emit(&format!(
@@ -85,7 +87,7 @@ impl SnapshotCommand {
                     timestamp::to_second(backup.summary.saved_at)
                 ))
             }
-            SnapshotVerb::Restore { file, tree: None } => {
+            SnapshotSubcommand::Restore { file, tree: None } => {
                 let mut backup = verified(&file)?;
                 with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
                 output::emit(&format!(

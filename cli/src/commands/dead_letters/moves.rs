@@ -15,7 +15,7 @@ use super::{DeadLetterFilter, all, rows};
 use crate::connection::{Connection, SomeLetters, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::stderr::say;
+use crate::stderr::eprint_message;
 use crate::terminal::ProgressLine;
 use crate::{human, output, values};
 
@@ -63,7 +63,8 @@ impl Redrive {
             }
             let path = &which.path;
             let redrive = |letters| Change::Redrive { from: path.clone(), letters, rate };
-            let moved = DeadLetterBatches { connection, which: &which, rate, word: "redriven" }.all(redrive).await?;
+            let moved =
+                DeadLetterBatches { connection, which: &which, rate, participle: "redriven" }.all(redrive).await?;
             let pace = rate.filter(|_| moved > 1).map_or_else(String::new, |rate| format!(", {rate} a second"));
             let what = human::count(moved, "dead letter");
             output::emit(&match moved {
@@ -101,7 +102,8 @@ impl Purge {
                 )));
             }
             let purge = |letters| Change::PurgeDead { from: path.clone(), letters };
-            let moved = DeadLetterBatches { connection, which: &which, rate: None, word: "purged" }.all(purge).await?;
+            let moved =
+                DeadLetterBatches { connection, which: &which, rate: None, participle: "purged" }.all(purge).await?;
             let what = human::count(moved, "dead letter");
             output::emit(&if moved == 0 { nothing(path) } else { format!("{what} of {path} purged\n") })
         })
@@ -123,7 +125,7 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
         };
         match failure.rejection() {
             Some(Rejection::WrongState { path, why }) if !why.starts_with(UNKNOWN_MESSAGE) => {
-                say(format_args!("pando: {path} {why}"));
+                eprint_message(format_args!("pando: {path} {why}"));
             }
             _ => return Err(failure.context("nothing was changed")),
         }
@@ -131,12 +133,12 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
     Ok(())
 }
 
-async fn show(connection: &Connection, which: &DeadLetterFilter, word: &str) -> Result<(), Failure> {
+async fn show(connection: &Connection, which: &DeadLetterFilter, participle: &str) -> Result<(), Failure> {
     check_ids(connection, which).await?;
     let letters = all(connection, which, false, Freshness::Linearizable).await?.value;
     let count = human::count(letters.len() as u64, "dead letter");
     let table = rows::list(&which.path, &letters, human::now(), output::wants_colour());
-    output::emit(&format!("{table}\n{count} would be {word}: nothing was changed\n"))
+    output::emit(&format!("{table}\n{count} would be {participle}: nothing was changed\n"))
 }
 
 fn nothing(path: &Path) -> String {
@@ -148,7 +150,7 @@ struct DeadLetterBatches<'c> {
     connection: &'c Connection,
     which: &'c DeadLetterFilter,
     rate: Option<u32>,
-    word: &'static str,
+    participle: &'static str,
 }
 
 impl DeadLetterBatches<'_> {
@@ -185,7 +187,7 @@ impl DeadLetterBatches<'_> {
             let count = self.connection.move_messages(change(Letters { ids, ..asked.clone() })).await?;
             moved += count;
             turn = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(count) / rate);
-            progress.show(&format!("{} of {path} {}", human::count(moved, "dead letter"), self.word));
+            progress.show(&format!("{} of {path} {}", human::count(moved, "dead letter"), self.participle));
         }
     }
 }

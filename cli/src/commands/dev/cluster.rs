@@ -46,7 +46,7 @@ pub struct Ended {
     /// How, in words.
     pub how: String,
     /// The last lines of its log, each on a line of its own below; empty where it was killed.
-    pub last_words: String,
+    pub log_tail: String,
 }
 
 impl DevCluster {
@@ -132,8 +132,8 @@ impl DevCluster {
                         .map_or_else(|error| format!("is lost: {error}"), |status| process::ending(*status));
                     // Who was killed had no time to say why.
                     let spoke = process.filter(|_| !status.is_ok_and(|status| status.signal() == Some(KILL)));
-                    let last_words = spoke.map(|process| process.last_words(&self.folder, &name)).unwrap_or_default();
-                    return Ended { name, how, last_words };
+                    let log_tail = spoke.map(|process| process.log_tail(&self.folder, &name)).unwrap_or_default();
+                    return Ended { name, how, log_tail };
                 }
             }
         }
@@ -153,11 +153,11 @@ impl DevCluster {
         let deadline = Instant::now() + STOP_LIMIT;
         tokio::select! {
             biased;
-            () = hurry => stderr::say("pando: killing the remaining processes"),
+            () = hurry => stderr::eprint_message("pando: killing the remaining processes"),
             _ = timeout_at(deadline, self.until_none_runs()) => {}
         }
         for (name, process) in &self.running {
-            stderr::say(format_args!("pando: {name} did not stop in time and is killed"));
+            stderr::eprint_message(format_args!("pando: {name} did not stop in time and is killed"));
             process.signal(Signal::KILL);
         }
         // SIGKILL needs no help; the bound is for a process that the kernel cannot end.

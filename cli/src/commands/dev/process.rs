@@ -57,7 +57,7 @@ impl DevNodeProcess {
         let pid = child.id().ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
         let handle = open_handle(pid)?;
         let process = Self { pid, handle, log_start, _stdin: child.stdin.take() };
-        RecordedProcess::note(folder, &node.name, pid)?;
+        RecordedProcess::record(folder, &node.name, pid)?;
         Ok((process, child))
     }
 
@@ -67,8 +67,8 @@ impl DevNodeProcess {
     }
 
     /// The last lines that it wrote to its log, each on a line of its own below; empty where there are none.
-    pub fn last_words(&self, folder: &Path, node: &NodeName) -> String {
-        last_words(folder, node, self.log_start)
+    pub fn log_tail(&self, folder: &Path, node: &NodeName) -> String {
+        log_tail(folder, node, self.log_start)
     }
 
     /// Sends a signal. That it is dead already is no error.
@@ -118,7 +118,7 @@ pub struct RecordedProcess {
 
 impl RecordedProcess {
     /// Notes a process that was just started.
-    fn note(folder: &Path, node: &NodeName, pid: u32) -> anyhow::Result<()> {
+    fn record(folder: &Path, node: &NodeName, pid: u32) -> anyhow::Result<()> {
         let start_time = start_time(pid).with_context(|| format!("cannot read /proc/{pid}/stat"))?;
         replace_file(&process_file(folder, node), &serde_json::to_string(&Self { pid, start_time })?)
     }
@@ -174,7 +174,7 @@ pub fn ending(status: ExitStatus) -> String {
 }
 
 /// The last lines from `start` on in a node's log, indented; empty where there are none.
-fn last_words(folder: &Path, node: &NodeName, start: u64) -> String {
+fn log_tail(folder: &Path, node: &NodeName, start: u64) -> String {
     let text = tail(&layout::log_file(folder, node), start).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let shown = &lines[lines.len().saturating_sub(LAST_LINES)..];
@@ -227,15 +227,15 @@ mod tests {
         let node: NodeName = "n1".parse().unwrap();
         fs::create_dir_all(layout::node_folder(folder.path(), &node)).unwrap();
         fs::write(layout::log_file(folder.path(), &node), "old\nnew\n1\n2\n3\n4\n5\n").unwrap();
-        assert_eq!(last_words(folder.path(), &node, 4), "\n1\n2\n3\n4\n5");
-        assert_eq!(last_words(folder.path(), &node, 16), "\n5");
+        assert_eq!(log_tail(folder.path(), &node, 4), "\n1\n2\n3\n4\n5");
+        assert_eq!(log_tail(folder.path(), &node, 16), "\n5");
     }
 
     #[test]
     fn a_process_is_known_by_its_start_time_and_not_by_its_number_alone() {
         let folder = tempfile::tempdir().unwrap();
         let node: NodeName = "n1".parse().unwrap();
-        RecordedProcess::note(folder.path(), &node, std::process::id()).unwrap();
+        RecordedProcess::record(folder.path(), &node, std::process::id()).unwrap();
         let (known, _) = RecordedProcess::running(folder.path(), &node).unwrap();
         assert_eq!(known.pid, std::process::id());
         let later = RecordedProcess { start_time: known.start_time + 1, ..known };

@@ -20,9 +20,8 @@ use crate::commands::dashboard::PageGateway;
 use crate::connection::{Connection, unconfirmed};
 use crate::context::{Context, Contexts, Environment};
 use crate::exit::Failure;
-use crate::output;
-use crate::stderr;
 use crate::waiting::{self, WaitProgress};
+use crate::{output, stderr};
 
 /// Runs the cluster in `folder` until it is told to stop.
 ///
@@ -50,12 +49,12 @@ pub async fn run(
     };
     // From here on nobody is let in, and whatever happened before, no process is left.
     drop(listener);
-    stderr::say(
+    stderr::eprint_message(
         "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
     );
     let stopped = cluster.stop(stop.repeated()).await;
     if served.is_ok() && stopped.is_ok() {
-        stderr::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
+        stderr::eprint_message("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
     }
     served.and(stopped)
 }
@@ -82,7 +81,7 @@ async fn serve(
     };
     for (name, why) in missing {
         let log = layout::log_file(&cluster.folder, &name);
-        stderr::say(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
+        stderr::eprint_message(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
     }
     let dashboard = PageGateway::start(context, 0).await?;
     output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader, &dashboard.link())?)?;
@@ -92,7 +91,7 @@ async fn serve(
             biased;
             () = stop.next() => return Ok(()),
             ended = cluster.next_exit() => report_death(&ended),
-            stream = listener.accept() => hear(cluster, stream).await,
+            stream = listener.accept() => serve_request(cluster, stream).await,
             _ = tick.tick() => cluster.reap_orphans(),
         }
     }
@@ -136,7 +135,7 @@ async fn missing_within(
                 break;
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
     connection.close().await;
     Ok(last)
@@ -158,15 +157,15 @@ fn missing(layout: &DevLayout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(N
 }
 
 /// Reads a request, does what it asks, and answers. What is no request is dropped.
-async fn hear(cluster: &mut DevCluster, mut stream: UnixStream) {
+async fn serve_request(cluster: &mut DevCluster, mut stream: UnixStream) {
     if let Some(request) = control::request(&mut stream).await {
-        let response = obey(cluster, request).await;
+        let response = handle_request(cluster, request).await;
         control::answer(&mut stream, &response).await;
     }
 }
 
 /// Does what a request asks.
-async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
+async fn handle_request(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
     let DevRequest::Start(name) = request;
     // Killed a moment ago, it is dead, but its death may not have been told here yet.
     cluster.note_death_of(&name).await.iter().for_each(report_death);
@@ -177,7 +176,7 @@ async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
     match started {
         Ok(()) => {
             let done = format!("started {name} (pid {})", cluster.pid(&name).unwrap_or_default());
-            stderr::say(format_args!("pando: {done}"));
+            stderr::eprint_message(format_args!("pando: {done}"));
             DevResponse::Done(done)
         }
         Err(failure) => DevResponse::Failed(failure.error.map(|error| format!("{error:#}")).unwrap_or_default()),
@@ -185,14 +184,14 @@ async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
 }
 
 fn report_death(ended: &Ended) {
-    let Ended { name, how, last_words } = ended;
-    stderr::say(format_args!("pando: {name} {how}; `pando dev start {name}` starts it again{last_words}"));
+    let Ended { name, how, log_tail } = ended;
+    stderr::eprint_message(format_args!("pando: {name} {how}; `pando dev start {name}` starts it again{log_tail}"));
 }
 
 fn died_at_start(folder: &Path, ended: &Ended) -> Failure {
-    let Ended { name, how, last_words } = ended;
+    let Ended { name, how, log_tail } = ended;
     let log = layout::log_file(folder, name);
-    Failure::failed(anyhow!("{name} {how} before the cluster had a leader; its log is {}{last_words}", log.display()))
+    Failure::failed(anyhow!("{name} {how} before the cluster had a leader; its log is {}{log_tail}", log.display()))
 }
 
 /// How to speak to the cluster: any of its nodes, as its admin.
@@ -248,7 +247,7 @@ const LEADER_LIMIT: Duration = Duration::from_secs(60);
 /// Once there is a leader, nodes have this long to take part before they are said to be missing.
 const ALL_UP_LIMIT: Duration = Duration::from_secs(2);
 /// Between two looks at who takes part.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 /// Short, as nodes that are just starting drop the first packets, and QUIC waits a second before it repeats them.
 const DIAL_LIMIT: Duration = Duration::from_millis(600);
 /// Dead guards take nothing but a line in the process table.

@@ -79,8 +79,8 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
     sentences
         .push(("attempts", format!("{attempts} charged, {} handed out again", human::count(*redelivered, "message"))));
     let (held, most) = (row.waiting + row.in_flight + row.dead + row.scheduled, row.max_messages);
-    let room = format!("{held} of {most} messages, {} of {}", bytes(row.bytes), bytes(row.max_bytes));
-    sentences.push(("room", room));
+    let usage = format!("{held} of {most} messages, {} of {}", bytes(row.bytes), bytes(row.max_bytes));
+    sentences.push(("room", usage));
     if row.ids_forgotten > 0 {
         let forgotten = human::count(row.ids_forgotten, "id");
         let why = "a message that is sent again with such an id is handled again";

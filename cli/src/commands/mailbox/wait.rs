@@ -33,7 +33,7 @@ pub struct Wait {
 }
 
 /// Without `--timeout`, the wait ends after this time without progress.
-const PATIENCE: Duration = Duration::from_secs(300);
+const STALL_LIMIT: Duration = Duration::from_secs(300);
 
 impl Wait {
     /// Waits.
@@ -44,7 +44,7 @@ impl Wait {
         let Self { path, timeout, output } = self;
         let (begun, goal, mut finished) = (Instant::now(), format!("{path} to be empty"), 0);
         let rows = with(target, async |connection| {
-            waiting::until(&goal, begun, timeout.unwrap_or(PATIENCE), async || {
+            waiting::until(&goal, begun, timeout.unwrap_or(STALL_LIMIT), async || {
                 let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
                 if !read.view.confirmed {
                     return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));

@@ -54,7 +54,7 @@ impl Drain {
             }
             let what = format!("{node} to be empty");
             let moved =
-                waiting::until(&what, started, deadline, async || look(connection, &node, &moving).await).await?;
+                waiting::until(&what, started, deadline, async || poll(connection, &node, &moving).await).await?;
             output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"))
         })
         .await
@@ -82,7 +82,7 @@ impl fmt::Display for Moved {
     }
 }
 
-async fn look(
+async fn poll(
     connection: &Connection,
     node: &NodeName,
     moving: &BTreeSet<Path>,
@@ -95,10 +95,10 @@ async fn look(
     if !rows.view.confirmed {
         return Ok(WaitProgress::Unsure(unconfirmed(&rows.view)));
     }
-    judge(node, moving, &nodes.value, &rows.value)
+    progress_of(node, moving, &nodes.value, &rows.value)
 }
 
-fn judge(
+fn progress_of(
     node: &NodeName,
     moving: &BTreeSet<Path>,
     nodes: &[NodeRow],
@@ -195,7 +195,7 @@ mod tests {
     fn judged(children: u32, moving: &[&str], rows: &[TreeRow]) -> Result<String, String> {
         let drained = node(NodeState::Draining, children);
         let moving: BTreeSet<Path> = moving.iter().map(|text| path(text)).collect();
-        match judge(&drained.name, &moving, std::slice::from_ref(&drained), rows).unwrap() {
+        match progress_of(&drained.name, &moving, std::slice::from_ref(&drained), rows).unwrap() {
             WaitProgress::There(moved) => Ok(moved.to_string()),
             WaitProgress::NotYet(why) | WaitProgress::UnderWay(why) | WaitProgress::Unsure(why) => Err(why),
         }
@@ -217,7 +217,7 @@ mod tests {
     fn a_node_that_somebody_undrained_meanwhile_is_not_called_drained() {
         for children in [0, 2] {
             let undrained = node(NodeState::Up, children);
-            let judged = judge(&undrained.name, &BTreeSet::new(), std::slice::from_ref(&undrained), &[]);
+            let judged = progress_of(&undrained.name, &BTreeSet::new(), std::slice::from_ref(&undrained), &[]);
             let Err(failure) = judged else { panic!("it is up, with {children} children") };
             assert_eq!(failure.code, Some(Code::Failed));
             let text = failure.error.unwrap().to_string();

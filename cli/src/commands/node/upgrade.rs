@@ -81,8 +81,8 @@ impl UpgradeCommand {
         restart(connection, node, installed.as_ref(), self.force).await?;
 
         let mut goal = None;
-        let look = async || look_at_return(connection, node, session, installed.as_ref(), &mut goal).await;
-        waiting::until(&format!("{node} to return"), started, self.timeout, look).await?;
+        let poll = async || poll_return(connection, node, session, installed.as_ref(), &mut goal).await;
+        waiting::until(&format!("{node} to return"), started, self.timeout, poll).await?;
         if cluster.voters.iter().any(|voter| voter.name == *node) {
             wait_for_reconnects(node, cluster.builds.len(), started, self.timeout).await?;
         }
@@ -122,7 +122,7 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
     let rows = confirmed(connection.tree(None, Linearizable).await?)?;
     let staying = rows.iter().filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
     for pool in BTreeSet::from_iter(staying.filter_map(|row| row.path.parent())) {
-        stderr::say(format_args!(
+        stderr::eprint_message(format_args!(
             "pando: warning: workers of {pool} stop with {node}, because the pool is not whole or they cannot move"
         ));
     }
@@ -164,7 +164,7 @@ async fn restart(
 }
 
 /// Under load a voter is rarely at lag 0. It only has to reach `goal`, the end of the log when it came back.
-async fn look_at_return(
+async fn poll_return(
     connection: &Connection,
     node: &NodeName,
     before: SessionId,
@@ -192,9 +192,9 @@ async fn wait_for_reconnects(voter: &NodeName, nodes: usize, started: Instant, l
     let pause = RECONNECT_PER_NODE * nodes as u32;
     let end = Instant::now() + pause;
     let missing = format!("{voter} is up, but {nodes} nodes need {} to connect", human::duration(pause));
-    let look =
+    let poll =
         async || Ok(if Instant::now() < end { WaitProgress::NotYet(missing.clone()) } else { WaitProgress::There(()) });
-    waiting::until(&format!("the nodes to connect to {voter}"), started, limit, look).await
+    waiting::until(&format!("the nodes to connect to {voter}"), started, limit, poll).await
 }
 
 async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<SessionId>, Failure> {

@@ -22,8 +22,8 @@ use super::ending::TaskEnding;
 use super::input::TaskInput;
 use super::interrupts::Interrupts;
 use super::streams::{TaskProgress, TaskStreams};
-use super::task_output::{PATIENCE, TaskOutput};
-use crate::commands::delete::says_gone;
+use super::task_output::{RETRY_LIMIT, TaskOutput};
+use crate::commands::delete::is_gone_error;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, stderr};
@@ -61,12 +61,12 @@ impl<'c> Task<'c> {
             }
             other => other.map(|_| true),
         };
-        let mut attended = pin!(self.attend(input, is_attached?));
+        let mut attended = pin!(self.supervise(input, is_attached?));
         let code = tokio::select! {
             ending = &mut attended => return ending,
             code = interrupts.next() => code,
         };
-        stderr::say("pando: stopping the task; press Ctrl-C again to leave without waiting");
+        stderr::eprint_message("pando: stopping the task; press Ctrl-C again to leave without waiting");
         // Unlike a deletion, a stop leaves the task in the state until its last lines are printed.
         let stop = async {
             while self.connection.change_silently(Change::Stop(self.path.clone())).await.is_err() {
@@ -82,7 +82,7 @@ impl<'c> Task<'c> {
         Ok(TaskEnding::Final { code, remark: None })
     }
 
-    async fn attend(&self, input: &mut TaskInput, is_attached: bool) -> Result<TaskEnding, Failure> {
+    async fn supervise(&self, input: &mut TaskInput, is_attached: bool) -> Result<TaskEnding, Failure> {
         let renewing = async {
             loop {
                 sleep(self.abandon_after / RENEWALS).await;
@@ -113,12 +113,12 @@ impl<'c> Task<'c> {
         let following = async {
             let (mut pause, mut has_waited) = (PAUSES[0], false);
             loop {
-                let Explanation { row, last, .. } = self.look().await?;
+                let Explanation { row, last, .. } = self.poll_state().await?;
                 let last = last.as_ref().and_then(CauseChain::innermost);
                 if let Some(ending) = TaskEnding::of(row.state, last) {
                     return Ok((ending, last.cloned()));
                 }
-                say_if_waiting(&row, &mut has_waited);
+                report_if_waiting(&row, &mut has_waited);
                 if let Some(run) = row.node.zip(row.incarnation) {
                     progress.send_modify(|progress| progress.run = Some(run));
                 }
@@ -141,12 +141,12 @@ impl<'c> Task<'c> {
             // A run that never started may have no streams at all.
             let has_exited = last.as_ref().is_some_and(|last| last.code.is_some() || last.signal.is_some());
             progress.run = run.or(progress.run.take()).filter(|_| !is_lost);
-            progress.over = Some(if has_exited { PATIENCE } else { Duration::ZERO });
+            progress.over = Some(if has_exited { RETRY_LIMIT } else { Duration::ZERO });
         });
         match (streams.await?, ending) {
             (false, TaskEnding::Final { code: 0, .. }) => Ok(TaskEnding::cut_short(INCOMPLETE.into())),
             (false, ending @ TaskEnding::Final { remark: None, .. }) => {
-                stderr::say("pando: the output of the task is incomplete");
+                stderr::eprint_message("pando: the output of the task is incomplete");
                 Ok(ending)
             }
             (_, ending) => Ok(ending),
@@ -162,10 +162,12 @@ impl<'c> Task<'c> {
             if !has_lost_input
                 && input.bytes_at(0).now_or_never().is_some_and(|read| read.is_ok_and(|bytes| !bytes.is_empty()))
             {
-                stderr::say("pando: the task does not get standard input: upgrade the cluster, or use --no-input");
+                stderr::eprint_message(
+                    "pando: the task does not get standard input: upgrade the cluster, or use --no-input",
+                );
                 has_lost_input = true;
             }
-            let Explanation { row, last, .. } = match self.look().await {
+            let Explanation { row, last, .. } = match self.poll_state().await {
                 Ok(explanation) => explanation,
                 Err(why) => return Ok(TaskEnding::cut_short(why)),
             };
@@ -184,7 +186,7 @@ impl<'c> Task<'c> {
                     ending => ending,
                 });
             }
-            say_if_waiting(&row, &mut has_waited);
+            report_if_waiting(&row, &mut has_waited);
             pause = match &row.node {
                 Some(node) if output.print_new(node).await? => PAUSES[0],
                 _ => PAUSES[1].min(pause * 2),
@@ -194,7 +196,7 @@ impl<'c> Task<'c> {
     }
 
     /// The state of the task as a leader confirms it. The error says why there will be none.
-    async fn look(&self) -> Result<Explanation, String> {
+    async fn poll_state(&self) -> Result<Explanation, String> {
         let (begun, path, time) = (Instant::now(), &self.path, human::duration(self.abandon_after));
         let is_deleted = |failure: Failure| {
             matches!(failure.rejection(), Some(Rejection::NoSuchTree(_) | Rejection::BeingDeleted(_)))
@@ -204,7 +206,7 @@ impl<'c> Task<'c> {
             match self.connection.explain(path.clone(), Freshness::Linearizable).await {
                 Ok(read) if read.view.confirmed => return Ok(read.value),
                 // A node without a leader may not know the task yet, whereas only a leader answers a change.
-                Err(failure) if says_gone(&failure) && self.renew().await.is_err_and(is_deleted) => {
+                Err(failure) if is_gone_error(&failure) && self.renew().await.is_err_and(is_deleted) => {
                     return Err(format!(
                         "the task was deleted, by an operator or after {time} without contact: see `pando events` and `pando logs {path}`"
                     ));
@@ -213,7 +215,7 @@ impl<'c> Task<'c> {
                     return Err(format!("no leader was reached for {time}, so the outcome of {path} is unknown"));
                 }
                 _ if !std::mem::replace(&mut has_warned, true) => {
-                    stderr::say(format_args!("pando: no leader answers; trying again for {time}"));
+                    stderr::eprint_message(format_args!("pando: no leader answers; trying again for {time}"));
                 }
                 _ => sleep(PAUSES[1]).await,
             }
@@ -221,10 +223,10 @@ impl<'c> Task<'c> {
     }
 }
 
-fn say_if_waiting(row: &TreeRow, has_said: &mut bool) {
-    if let (State::Waiting, Some(why), false) = (row.state, &row.waiting, *has_said) {
-        stderr::say(format_args!("pando: the task waits: {why}"));
-        *has_said = true;
+fn report_if_waiting(row: &TreeRow, has_reported: &mut bool) {
+    if let (State::Waiting, Some(why), false) = (row.state, &row.waiting, *has_reported) {
+        stderr::eprint_message(format_args!("pando: the task waits: {why}"));
+        *has_reported = true;
     }
 }
 

@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::{output, stderr};
 
 /// After a failure, the last lines are asked for again for so long.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const RETRY_LIMIT: Duration = Duration::from_secs(10);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// Lines that have arrived together are printed together, up to so many.
 const PRINTED_AT_ONCE: usize = 256;
@@ -46,9 +46,9 @@ impl<'c> TaskOutput<'c> {
     pub async fn print_rest(&mut self, node: &NodeName) -> Result<(), Failure> {
         let mut first_failure = None;
         while !self.copy(node, true).await? {
-            if first_failure.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+            if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_LIMIT {
                 let path = &self.path;
-                stderr::say(format_args!(
+                stderr::eprint_message(format_args!(
                     "pando: the last lines may be missing: try `pando logs {path}` when {node} answers again"
                 ));
                 self.has_gap = true;
@@ -82,7 +82,7 @@ impl<'c> TaskOutput<'c> {
                     self.has_gap |= !notes.is_empty();
                     warn(&mut notes);
                     if line.line.contains(char::REPLACEMENT_CHARACTER) && !std::mem::replace(&mut self.has_gap, true) {
-                        stderr::say(
+                        stderr::eprint_message(
                             "pando: bytes that are not UTF-8 were replaced: upgrade the cluster for exact output",
                         );
                     }
@@ -105,7 +105,7 @@ impl<'c> TaskOutput<'c> {
 }
 
 fn warn(notes: &mut Vec<String>) {
-    notes.drain(..).for_each(|note| stderr::say(format_args!("pando: {note}")));
+    notes.drain(..).for_each(|note| stderr::eprint_message(format_args!("pando: {note}")));
 }
 
 /// Another thread waits for a slow reader such as a pager, so that this one keeps renewing the task.

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::lines::{LineBatch, LineReader};
 use super::messages;
-use super::taken::Taken;
+use super::tally::SendTally;
 use crate::exit::Failure;
 use crate::sender::{Receipt, Sender, is_full, is_unsure};
 use crate::terminal::ProgressLine;
 
 /// Batches under way at once: enough that the leader always has one to write while others travel.
-const UNDER_WAY: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 /// The line of progress is renewed this often.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
@@ -31,17 +31,17 @@ pub async fn send(
     mut lines: LineReader,
     in_order: bool,
     when: Option<SendTime>,
-) -> Result<Taken, Failure> {
+) -> Result<SendTally, Failure> {
     let skipped = lines.skipped();
     // A node keeps the order of a child's requests anyway, and can count duplicates only for one at a time.
     let in_order = in_order || matches!(sender, Sender::OwnNode(_));
-    let mut sending = BulkSender::new(sender, path, when, if in_order { 1 } else { UNDER_WAY });
+    let mut sending = BulkSender::new(sender, path, when, if in_order { 1 } else { MAX_IN_FLIGHT });
     let ended = sending.all(&mut lines).await;
-    let mut taken = sending.taken;
-    taken.took = sending.begun.elapsed();
+    let mut tally = sending.tally;
+    tally.took = sending.begun.elapsed();
     match ended {
-        Ok(()) => Ok(taken),
-        Err(failure) => Err(taken.explain(failure, path, skipped)),
+        Ok(()) => Ok(tally),
+        Err(failure) => Err(tally.explain(failure, path, skipped)),
     }
 }
 
@@ -53,8 +53,8 @@ struct BulkSender<'c> {
     path: &'c Path,
     when: Option<SendTime>,
     /// Most batches under way at once.
-    under_way: usize,
-    taken: Taken,
+    in_flight: usize,
+    tally: SendTally,
     /// Batches for which there was no room as a whole.
     too_large: Vec<LineBatch>,
     begun: Instant,
@@ -63,9 +63,9 @@ struct BulkSender<'c> {
 }
 
 impl<'c> BulkSender<'c> {
-    fn new(sender: Sender<'c>, path: &'c Path, when: Option<SendTime>, under_way: usize) -> Self {
-        let (taken, too_large, begun) = (Taken::default(), Vec::new(), Instant::now());
-        Self { sender, path, when, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
+    fn new(sender: Sender<'c>, path: &'c Path, when: Option<SendTime>, in_flight: usize) -> Self {
+        let (tally, too_large, begun) = (SendTally::default(), Vec::new(), Instant::now());
+        Self { sender, path, when, in_flight, tally, too_large, begun, progress: ProgressLine::new(), shown: begun }
     }
 
     /// Sends all lines.
@@ -81,20 +81,20 @@ impl<'c> BulkSender<'c> {
 
     /// Sends lines until they are over, and tells whether they are, or until a batch finds no room. Nothing is under way then.
     async fn until_full(&mut self, lines: &mut LineReader) -> Result<bool, Failure> {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut ended = None;
         loop {
-            let wants_more = ended.is_none() && self.too_large.is_empty() && under_way.len() < self.under_way;
+            let wants_more = ended.is_none() && self.too_large.is_empty() && in_flight.len() < self.in_flight;
             tokio::select! {
                 biased;
-                Some(answered) = under_way.next(), if !under_way.is_empty() => {
+                Some(answered) = in_flight.next(), if !in_flight.is_empty() => {
                     // What went wrong first tells most.
                     if let (Err(failure), None | Some(Ok(()))) = (self.note(answered), &ended) {
                         ended = Some(Err(failure));
                     }
                 }
                 next = lines.next_batch(), if wants_more => match next {
-                    Ok(Some(batch)) => under_way.push(ask(self.sender, self.path, self.when, batch)),
+                    Ok(Some(batch)) => in_flight.push(ask(self.sender, self.path, self.when, batch)),
                     Ok(None) => ended = Some(Ok(())),
                     Err(failure) => ended = Some(Err(failure)),
                 },
@@ -108,9 +108,9 @@ impl<'c> BulkSender<'c> {
     fn note(&mut self, (batch, answer): Answered) -> Result<(), Failure> {
         match answer {
             Ok(sent) => {
-                self.taken.add(batch.first, batch.last(), sent.accepted, sent.known);
-                self.taken.duplicates += sent.known_as;
-                self.taken.due = self.taken.due.max(sent.due);
+                self.tally.add(batch.first, batch.last(), sent.accepted, sent.known);
+                self.tally.duplicates += sent.known_as;
+                self.tally.due = self.tally.due.max(sent.due);
                 self.show();
                 Ok(())
             }
@@ -130,7 +130,7 @@ impl<'c> BulkSender<'c> {
                 Failure::refused(anyhow::anyhow!("line {line} is refused, and so is the rest of its batch: {why}"))
             }
             _ if is_unsure(&failure) => {
-                self.taken.add_unsure(batch.first, batch.last());
+                self.tally.add_unsure(batch.first, batch.last());
                 failure
             }
             _ => failure,
@@ -160,7 +160,7 @@ impl<'c> BulkSender<'c> {
             return;
         }
         self.shown = Instant::now();
-        let (sent, rate) = (messages(self.taken.accepted + self.taken.known), self.taken.rate(self.begun.elapsed()));
+        let (sent, rate) = (messages(self.tally.accepted + self.tally.known), self.tally.rate(self.begun.elapsed()));
         self.progress.show(&format!("{sent} sent to {} ({rate}/s)", self.path));
     }
 }

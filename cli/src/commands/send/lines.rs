@@ -9,7 +9,7 @@ use pando_protocol::input::{is_wide_text, without_bom};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, NewMessage};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::what::{self, Labels};
+use super::content::{self, Labels};
 use crate::exit::Failure;
 
 /// Most messages in a batch: large enough that an fsync is shared by many, small enough that one does not hold up others.
@@ -61,11 +61,11 @@ impl LineReader {
     /// # Errors
     /// It cannot be opened, or the labels do not fit lines.
     pub fn open(file: &FilePath, skip: u64, labels: Labels) -> Result<Self, Failure> {
-        let maker = Maker::new(labels)?;
-        let source = what::open(file)?;
+        let builder = MessageBuilder::new(labels)?;
+        let source = content::open(file)?;
         let (out, coming) = channel(READ_AHEAD);
         let file = file.to_owned();
-        std::thread::spawn(move || read(&file, BufReader::new(source), skip, &maker, &out));
+        std::thread::spawn(move || read(&file, BufReader::new(source), skip, &builder, &out));
         Ok(Self { coming, held: None, failed: None, skipped: skip })
     }
 
@@ -113,43 +113,43 @@ impl LineReader {
 }
 
 /// Makes messages of lines.
-struct Maker {
+struct MessageBuilder {
     id: Option<String>,
     headers: Headers,
 }
 
-impl Maker {
+impl MessageBuilder {
     fn new(labels: Labels) -> Result<Self, Failure> {
         let headers = labels.headers()?;
         match labels.id {
-            Some(id) if !id.contains(PLACE) => Err(Failure::usage(anyhow!(
-                "--id {id:?} would give every line the same id, and only the first would be sent: put {PLACE} where the number of the \
-                 line belongs, such as --id '{id}-{PLACE}'"
+            Some(id) if !id.contains(PLACEHOLDER) => Err(Failure::usage(anyhow!(
+                "--id {id:?} would give every line the same id, and only the first would be sent: put {PLACEHOLDER} where the number of the \
+                 line belongs, such as --id '{id}-{PLACEHOLDER}'"
             ))),
             id => Ok(Self { id, headers }),
         }
     }
 
     fn message(&self, number: u64, line: Vec<u8>) -> NewMessage {
-        let id = self.id.as_ref().map(|id| Arc::from(id.replace(PLACE, &number.to_string())));
+        let id = self.id.as_ref().map(|id| Arc::from(id.replace(PLACEHOLDER, &number.to_string())));
         NewMessage { id, headers: self.headers.clone(), payload: line.into() }
     }
 }
 
 /// Stands in an id for the number of the line.
-const PLACE: &str = "{}";
+const PLACEHOLDER: &str = "{}";
 
 fn read(
     file: &FilePath,
     mut source: impl BufRead,
     skip: u64,
-    maker: &Maker,
+    builder: &MessageBuilder,
     out: &Sender<Result<NumberedLine, Failure>>,
 ) {
     let (start, line_end) = match beginning(&mut source) {
         Ok(beginning) => beginning,
         Err(error) => {
-            _ = out.blocking_send(Err(what::unreadable(file, &error)));
+            _ = out.blocking_send(Err(content::unreadable(file, &error)));
             return;
         }
     };
@@ -159,14 +159,14 @@ fn read(
             Ok(Some(line)) if line.len() > MAX_PAYLOAD => {
                 let too_long = anyhow!(
                     "line {number} of {} has more than the {MAX_PAYLOAD} bytes that a message may have",
-                    what::name(file)
+                    content::name(file)
                 );
                 Err(Failure::usage(too_long))
             }
             Ok(Some(_)) if number <= skip => continue,
-            Ok(Some(line)) => Ok((number, maker.message(number, line))),
+            Ok(Some(line)) => Ok((number, builder.message(number, line))),
             Ok(None) => return,
-            Err(error) => Err(what::unreadable(file, &error)),
+            Err(error) => Err(content::unreadable(file, &error)),
         };
         let is_over = line.is_err();
         // Nobody waits for more where the other side has given up.

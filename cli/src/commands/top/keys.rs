@@ -34,7 +34,7 @@ impl Model {
             return matches!(key.code, KeyCode::Char('c')).then_some(KeyAction::Quit);
         }
         if let Some(sheet) = self.sheet.take() {
-            return self.press_over(sheet, key.code);
+            return self.press_in_overlay(sheet, key.code);
         }
         if self.is_typing {
             self.type_filter(key.code);
@@ -43,7 +43,7 @@ impl Model {
         self.press_in_pane(key.code)
     }
 
-    fn press_over(&mut self, mut sheet: Sheet, code: KeyCode) -> Option<KeyAction> {
+    fn press_in_overlay(&mut self, mut sheet: Sheet, code: KeyCode) -> Option<KeyAction> {
         if let Overlay::Question(operation) = &sheet.overlay {
             let operation = operation.clone();
             return match code {
@@ -110,7 +110,7 @@ impl Model {
             KeyCode::BackTab => self.pane = self.pane.turn(false),
             KeyCode::Char('?') => self.open(Overlay::Help),
             KeyCode::Char('/') => self.is_typing = true,
-            KeyCode::Enter | KeyCode::Char('e') => self.look_closer(),
+            KeyCode::Enter | KeyCode::Char('e') => self.open_details(),
             KeyCode::Char('l') => match self.chosen_path("the log of a node cannot be shown here") {
                 Ok(path) => self.open(Overlay::Logs { path, lines: Default::default(), remark: None }),
                 Err(why) => self.notice = Some(why),
@@ -144,7 +144,7 @@ impl Model {
         self.sheet = Some(Sheet::new(overlay));
     }
 
-    fn look_closer(&mut self) {
+    fn open_details(&mut self) {
         let overlay = match self.pane {
             Pane::Tree => self.tree.chosen().map(|row| Overlay::Explain(row.path.clone(), None)),
             Pane::Mailboxes => self.mailboxes.chosen().map(|row| Overlay::Mailbox(row.path.clone())),

@@ -10,9 +10,9 @@ use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 use tokio::time::Instant;
 
 use super::list::{List, ListRow};
-use super::news::{News, Polled, Watched};
 use super::operation::KeyOperation;
 use super::overlay::{Overlay, Sheet};
+use super::updates::{Polled, Update, Watched};
 use crate::commands::tree::stems;
 use crate::connection::{Read, unconfirmed};
 use crate::human;
@@ -86,7 +86,7 @@ pub struct Model {
     /// Whether it is fine that no leader confirmed it.
     is_stale_fine: bool,
     /// When the last answer of any kind came, and from where.
-    heard: (Instant, Option<String>),
+    last_answer: (Instant, Option<String>),
     /// Why the last question had no answer.
     trouble: Option<String>,
     /// Whether anything changed since it was drawn.
@@ -115,39 +115,39 @@ impl Model {
             trying: String::new(),
             seen: None,
             is_stale_fine,
-            heard: (now, None),
+            last_answer: (now, None),
             trouble: None,
             is_changed: true,
         }
     }
 
     /// Takes in an update.
-    pub fn hear(&mut self, news: News, now: Instant) {
+    pub fn handle_update(&mut self, update: Update, now: Instant) {
         self.is_changed = true;
-        match news {
-            News::Tree(answer) => {
+        match update {
+            Update::Tree(answer) => {
                 let asked = answer.asked;
-                let Some(read) = self.taken(answer, now) else { return };
+                let Some(read) = self.accept_answer(answer, now) else { return };
                 self.seen = Some((asked, read.view));
                 let shown = self.members_shown(&read.value);
                 self.tree.arrange(read.value, shown);
                 self.draw_stems();
             }
-            News::Mailboxes(answer) => {
-                let Some(read) = self.taken(answer, now) else { return };
+            Update::Mailboxes(answer) => {
+                let Some(read) = self.accept_answer(answer, now) else { return };
                 self.mailboxes.replace(read.value, &self.filter);
             }
-            News::Nodes(answer) => {
-                let Some(read) = self.taken(answer, now) else { return };
+            Update::Nodes(answer) => {
+                let Some(read) = self.accept_answer(answer, now) else { return };
                 self.nodes.replace(read.value, &self.filter);
             }
-            News::Event(event) => {
+            Update::Event(event) => {
                 self.events.push(event, &self.filter, EVENTS_KEPT);
                 if self.follows_events {
                     self.events.last();
                 }
             }
-            News::Done(operation, result) => {
+            Update::Done(operation, result) => {
                 self.doing = None;
                 match result {
                     Ok(differences) => self.notice = Some(operation.done(differences)),
@@ -157,9 +157,9 @@ impl Model {
                     }
                 }
             }
-            News::Explained(..) | News::Log(..) | News::LogRemark(..) => {
+            Update::Explained(..) | Update::Log(..) | Update::LogRemark(..) => {
                 if let Some(sheet) = &mut self.sheet {
-                    sheet.hear(news);
+                    sheet.handle_update(update);
                 }
             }
         }
@@ -209,8 +209,8 @@ impl Model {
 
     /// What is wrong with what is shown, in a sentence; `None` where it is fresh, or as fresh as was asked for.
     pub fn warning(&self, now: Instant) -> Option<String> {
-        let (heard, from) = &self.heard;
-        let quiet = now.saturating_duration_since(*heard);
+        let (last_answer, from) = &self.last_answer;
+        let quiet = now.saturating_duration_since(*last_answer);
         if quiet >= QUIET || (self.trouble.is_some() && from.is_none()) {
             let from = from.as_ref().filter(|from| **from != self.trying);
             let mut text = format!("no answer for {}", human::duration(quiet));
@@ -284,10 +284,10 @@ impl Model {
     }
 
     /// What an answer holds, noted as a sign of life or of trouble.
-    fn taken<T>(&mut self, answer: Polled<T>, now: Instant) -> Option<Read<Vec<T>>> {
+    fn accept_answer<T>(&mut self, answer: Polled<T>, now: Instant) -> Option<Read<Vec<T>>> {
         match answer.result {
             Ok(read) => {
-                self.heard = (now, Some(answer.endpoint));
+                self.last_answer = (now, Some(answer.endpoint));
                 self.trouble = None;
                 Some(read)
             }

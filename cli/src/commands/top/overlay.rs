@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::Explanation;
 
-use super::news::{News, Watched};
 use super::operation::KeyOperation;
+use super::updates::{Update, Watched};
 
 /// So many of the last lines of a log are kept.
 const LINES_KEPT: usize = 1_000;
@@ -77,22 +77,22 @@ impl Sheet {
     }
 
     /// Takes in an update. Updates for an overlay that has been closed are ignored.
-    pub fn hear(&mut self, news: News) {
-        match (&mut self.overlay, news) {
-            (Overlay::Explain(shown, result), News::Explained(path, new)) if *shown == path => *result = Some(new),
-            (Overlay::Logs { path: shown, lines, .. }, News::Log(path, line)) if *shown == path => {
+    pub fn handle_update(&mut self, update: Update) {
+        match (&mut self.overlay, update) {
+            (Overlay::Explain(shown, result), Update::Explained(path, new)) if *shown == path => *result = Some(new),
+            (Overlay::Logs { path: shown, lines, .. }, Update::Log(path, line)) if *shown == path => {
                 if lines.len() == LINES_KEPT {
                     lines.pop_front();
                     self.top = self.top.map(|top| top.saturating_sub(1));
                 }
                 lines.push_back(line);
             }
-            (Overlay::Logs { path: shown, remark, .. }, News::LogRemark(path, new)) if *shown == path => {
+            (Overlay::Logs { path: shown, remark, .. }, Update::LogRemark(path, new)) if *shown == path => {
                 *remark = Some(new);
             }
-            (_, news) => {
+            (_, update) => {
                 if let Some(below) = &mut self.below {
-                    below.hear(news);
+                    below.handle_update(update);
                 }
             }
         }

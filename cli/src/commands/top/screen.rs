@@ -13,11 +13,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::asking::{self, Scope};
 use super::keys::KeyAction;
 use super::model::Model;
-use super::news::{News, Watched};
 use super::operation::KeyOperation;
+use super::polling::{self, Scope};
+use super::updates::{Update, Watched};
 use super::view::{self, Appearance};
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -28,7 +28,7 @@ const BETWEEN_DRAWINGS: Duration = Duration::from_millis(100);
 /// Ages grow without news: drawn at least this often.
 const TICK: Duration = Duration::from_secs(1);
 /// News that may wait to be taken in. Those who ask wait then, and with them the streams of the cluster.
-const NEWS_WAITING: usize = 64;
+const UPDATES_WAITING: usize = 64;
 
 /// Shows the cluster until the operator quits. The terminal is as before then, also after a signal or a panic.
 ///
@@ -55,14 +55,14 @@ async fn show(
     freshness: Freshness,
 ) -> Result<(), Failure> {
     let model = Model::new(root.clone(), freshness == Freshness::Stale, Instant::now());
-    let (news, heard) = mpsc::channel(NEWS_WAITING);
+    let (updates, received) = mpsc::channel(UPDATES_WAITING);
     let (watched, watches) = watch::channel(Watched::Nothing);
     // The model asks for one operation at a time.
     let (operations, asked) = mpsc::channel(1);
     tokio::select! {
         biased;
-        shown = drive(terminal, signals, model, connection, heard, watched, operations) => shown,
-        over = asking::run(connection, Scope { root, freshness }, watches, asked, news) => over,
+        shown = drive(terminal, signals, model, connection, received, watched, operations) => shown,
+        over = polling::run(connection, Scope { root, freshness }, watches, asked, updates) => over,
     }
 }
 
@@ -72,7 +72,7 @@ async fn drive(
     mut signals: Signals,
     mut model: Model,
     connection: &Connection,
-    mut heard: mpsc::Receiver<News>,
+    mut received: mpsc::Receiver<Update>,
     watched: watch::Sender<Watched>,
     operations: mpsc::Sender<KeyOperation>,
 ) -> Result<(), Failure> {
@@ -89,7 +89,7 @@ async fn drive(
         }
         tokio::select! {
             biased;
-            () = signals.come() => return Ok(()),
+            () = signals.recv() => return Ok(()),
             event = keys.next() => match event {
                 Some(Ok(Event::Key(key))) => match model.press(key) {
                     Some(KeyAction::Quit) => return Ok(()),
@@ -104,7 +104,7 @@ async fn drive(
             },
             () = sleep_until(next_drawing), if is_due => {}
             _ = ticks.tick() => model.pass(connection.endpoint()),
-            Some(news) = heard.recv() => model.hear(news, Instant::now()),
+            Some(update) = received.recv() => model.handle_update(update, Instant::now()),
         }
         let wanted = model.watched();
         watched.send_if_modified(|before| {
@@ -116,11 +116,11 @@ async fn drive(
 }
 
 fn draw(terminal: &mut DefaultTerminal, model: &mut Model, colour: bool) -> io::Result<()> {
-    let look = Appearance { colour, now: Instant::now() };
+    let appearance = Appearance { colour, now: Instant::now() };
     terminal.draw(|frame| {
         let area = frame.area();
         model.resize(area.width, area.height);
-        view::draw(model, look, frame.buffer_mut());
+        view::draw(model, appearance, frame.buffer_mut());
     })?;
     // What the size changed is drawn already.
     model.is_to_be_drawn();
@@ -140,7 +140,7 @@ impl Signals {
         Ok(Self { all })
     }
 
-    async fn come(&mut self) {
+    async fn recv(&mut self) {
         let [terminate, interrupt, hangup] = &mut self.all;
         tokio::select! {
             biased;

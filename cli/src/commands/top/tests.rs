@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::keys::KeyAction;
 use super::model::{Model, Pane};
-use super::news::{News, Polled, Watched};
 use super::operation::KeyOperation;
+use super::updates::{Polled, Update, Watched};
 use super::view::{self, Appearance};
 use crate::commands::tree::tests::{process, row};
 use crate::connection::Read;
@@ -36,14 +36,14 @@ impl Scenario {
     fn of_shop() -> Self {
         let mut scenario = Self::new();
         scenario.tree(shop());
-        scenario.hear(News::Nodes(scenario.answer(["n1", "n2", "n3"].map(node).to_vec())));
-        scenario.hear(News::Mailboxes(scenario.answer(vec![orders()])));
-        (1..=3).for_each(|number| scenario.hear(News::Event(event(number))));
+        scenario.handle_update(Update::Nodes(scenario.answer(["n1", "n2", "n3"].map(node).to_vec())));
+        scenario.handle_update(Update::Mailboxes(scenario.answer(vec![orders()])));
+        (1..=3).for_each(|number| scenario.handle_update(Update::Event(event(number))));
         scenario
     }
 
-    fn hear(&mut self, news: News) {
-        self.model.hear(news, self.now);
+    fn handle_update(&mut self, update: Update) {
+        self.model.handle_update(update, self.now);
     }
 
     fn answer<T>(&self, rows: Vec<T>) -> Polled<T> {
@@ -56,7 +56,7 @@ impl Scenario {
     }
 
     fn tree(&mut self, rows: Vec<TreeRow>) {
-        self.hear(News::Tree(self.answer(rows)));
+        self.handle_update(Update::Tree(self.answer(rows)));
     }
 
     fn passes(&mut self, time: Duration) {
@@ -264,7 +264,7 @@ fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
             let mut scenario = Scenario::of_shop();
             (0..turns).for_each(|_| _ = scenario.code(KeyCode::Tab));
             scenario.keys(keys);
-            scenario.hear(News::Explained(path("/shop"), Ok(Box::new(explanation.clone()))));
+            scenario.handle_update(Update::Explained(path("/shop"), Ok(Box::new(explanation.clone()))));
             stories.push(scenario);
         }
     }
@@ -364,7 +364,7 @@ fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
     assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart.clone())));
     assert!(scenario.screen(80, 24).contains("pando restart /shop/web: no answer yet"));
     assert_eq!(scenario.keys("ry"), None, "the first has no answer yet");
-    scenario.hear(News::Done(restart.clone(), Ok(1)));
+    scenario.handle_update(Update::Done(restart.clone(), Ok(1)));
     assert!(scenario.screen(80, 24).contains("/shop/web is restarting"));
     assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart)));
 }
@@ -391,7 +391,7 @@ fn the_question_names_what_is_at_stake() {
         "{screen}"
     );
     assert_eq!(scenario.keys("y"), Some(KeyAction::Do(KeyOperation::Drain(name("n2")))));
-    scenario.hear(News::Done(KeyOperation::Drain(name("n2")), Ok(1)));
+    scenario.handle_update(Update::Done(KeyOperation::Drain(name("n2")), Ok(1)));
     assert!(scenario.screen(120, 24).contains("n2 is being drained: 1 child to leave it"));
     assert_eq!(scenario.keys("u"), Some(KeyAction::Do(KeyOperation::Undrain(name("n2")))));
 }
@@ -403,7 +403,7 @@ fn a_refusal_is_shown_whole_over_what_was_open() {
     scenario.keys("e");
     let why = "a restart needs a certificate with the role admin, and yours has the role viewer: ask whoever holds the CA of \
                this cluster for one, then name its folder with --identity";
-    scenario.hear(News::Done(KeyOperation::Restart(path("/shop/web")), Err(why.into())));
+    scenario.handle_update(Update::Done(KeyOperation::Restart(path("/shop/web")), Err(why.into())));
     let screen = scenario.screen(60, 24);
     let words = screen.replace(['│', '\n'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(words.contains(why) && screen.contains("pando restart /shop/web was not done"), "{screen}");
@@ -418,20 +418,21 @@ fn what_is_open_is_asked_for_and_answers_that_come_too_late_are_not_shown() {
     assert_eq!(scenario.model.watched(), Watched::Nothing);
     scenario.keys("e");
     assert_eq!(scenario.model.watched(), Watched::Explain(path("/shop")));
-    scenario.hear(News::Explained(path("/shop/web"), Err("of another".into())));
+    scenario.handle_update(Update::Explained(path("/shop/web"), Err("of another".into())));
     assert!(scenario.screen(80, 24).contains("asking …"));
     scenario.code(KeyCode::Esc);
     scenario.keys("jl");
     assert_eq!(scenario.model.watched(), Watched::Logs(path("/shop/web")));
-    scenario.hear(News::Log(path("/shop"), "of another\n".into()));
-    (1..=50).for_each(|number| scenario.hear(News::Log(path("/shop/web"), format!("n1 1 | line {number}\n"))));
+    scenario.handle_update(Update::Log(path("/shop"), "of another\n".into()));
+    (1..=50)
+        .for_each(|number| scenario.handle_update(Update::Log(path("/shop/web"), format!("n1 1 | line {number}\n"))));
     let screen = scenario.screen(80, 24);
     assert!(screen.contains("line 50") && !screen.contains("line 9 ") && !screen.contains("another"), "{screen}");
     scenario.keys("k");
-    scenario.hear(News::Log(path("/shop/web"), "n1 1 | line 51\n".into()));
+    scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | line 51\n".into()));
     assert!(!scenario.screen(80, 24).contains("line 51"), "it stays where it was scrolled to");
     scenario.keys("G");
-    scenario.hear(News::Log(path("/shop/web"), "n1 1 | line 52\n".into()));
+    scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | line 52\n".into()));
     assert!(scenario.screen(80, 24).contains("line 52"), "at its end it goes on");
 }
 
@@ -439,7 +440,7 @@ fn what_is_open_is_asked_for_and_answers_that_come_too_late_are_not_shown() {
 fn text_that_came_from_programs_moves_no_cursor() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("jl");
-    scenario.hear(News::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
+    scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
     let screen = scenario.screen(80, 24);
     assert!(!screen.contains(['\x1b', '\x07', '\t', '\r']) && screen.contains("a    b"), "{screen:?}");
 }
@@ -449,12 +450,12 @@ fn silence_is_said_over_the_last_picture_with_whom_is_asked_instead() {
     let mut scenario = Scenario::of_shop();
     scenario.passes(Duration::from_millis(2_900));
     assert!(scenario.screen(80, 24).starts_with("pando top: leader n1"), "answers come every second or so");
-    scenario.hear(News::Nodes(scenario.silent()));
+    scenario.handle_update(Update::Nodes(scenario.silent()));
     scenario.now += Duration::from_millis(1_200);
     scenario.model.pass("10.0.0.2:7400");
     let screen = scenario.screen(100, 24);
-    let said = "no answer for 4.1 s from 10.0.0.1:7400, trying 10.0.0.2:7400: no node was reached";
-    assert!(screen.starts_with(said) && screen.contains("4.1 s old"), "{screen}");
+    let warning = "no answer for 4.1 s from 10.0.0.1:7400, trying 10.0.0.2:7400: no node was reached";
+    assert!(screen.starts_with(warning) && screen.contains("4.1 s old"), "{screen}");
     assert!(screen.contains("connection"), "what was seen last stays");
     scenario.tree(shop());
     assert!(scenario.screen(100, 24).starts_with("pando top: leader n1"));
@@ -466,10 +467,10 @@ fn before_the_first_answer_the_screen_says_who_is_asked() {
     scenario.model.pass("10.0.0.1:7400");
     let screen = scenario.screen(80, 24);
     assert!(screen.contains("nothing seen yet") && screen.contains("no answer yet"), "{screen}");
-    scenario.hear(News::Tree(scenario.silent()));
+    scenario.handle_update(Update::Tree(scenario.silent()));
     scenario.passes(Duration::from_secs(5));
-    let said = "no answer for 5.0 s from 10.0.0.1:7400, still trying: no node was reached";
-    assert!(scenario.screen(120, 24).starts_with(said), "{}", scenario.screen(120, 24));
+    let warning = "no answer for 5.0 s from 10.0.0.1:7400, still trying: no node was reached";
+    assert!(scenario.screen(120, 24).starts_with(warning), "{}", scenario.screen(120, 24));
 }
 
 #[test]
@@ -481,7 +482,7 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
         if let Ok(read) = &mut answer.result {
             (read.view.confirmed, read.view.age_ms) = (false, 4_200);
         }
-        scenario.hear(News::Tree(answer));
+        scenario.handle_update(Update::Tree(answer));
         let screen = scenario.screen(80, 24);
         assert_eq!(screen.starts_with("no leader; view of n1, 4.2 s old"), !is_stale_fine, "{screen}");
         assert!(screen.lines().next().unwrap().ends_with("4.2 s old"), "its age stands there either way");
@@ -492,12 +493,12 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
 fn only_the_last_events_are_kept_and_the_chosen_one_stays() {
     let mut scenario = Scenario::of_shop();
     scenario.model.pane = Pane::Events;
-    (4..=5_000).for_each(|number| scenario.hear(News::Event(event(number))));
+    (4..=5_000).for_each(|number| scenario.handle_update(Update::Event(event(number))));
     assert!(scenario.model.events.rows().len() <= 1_000);
     assert!(scenario.screen(80, 24).contains("exit code 5000"));
     scenario.keys("kkk");
     assert_eq!(scenario.model.events.chosen().map(|event| event.number), Some(4_997));
-    (5_001..=5_400).for_each(|number| scenario.hear(News::Event(event(number))));
+    (5_001..=5_400).for_each(|number| scenario.handle_update(Update::Event(event(number))));
     assert_eq!(scenario.model.events.chosen().map(|event| event.number), Some(4_997));
     scenario.keys("Gk");
     scenario.keys("e");

@@ -13,9 +13,9 @@ pub fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
     }
-    let Some(room) = columns.checked_sub(1) else { return String::new() };
-    let head = room / 2;
-    format!("{}…{}", start(text, head), end(text, room - head))
+    let Some(available) = columns.checked_sub(1) else { return String::new() };
+    let head = available / 2;
+    format!("{}…{}", start(text, head), end(text, available - head))
 }
 
 /// The text in at most so many columns, without its end where it does not fit.
@@ -23,7 +23,7 @@ pub fn cut_end(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
     }
-    columns.checked_sub(1).map_or_else(String::new, |room| format!("{}…", start(text, room)))
+    columns.checked_sub(1).map_or_else(String::new, |available| format!("{}…", start(text, available)))
 }
 
 /// The lines of a text, each broken where it is longer than `columns`: between words, and within one that is longer by itself.

@@ -17,8 +17,7 @@ use tokio::time::Instant;
 use super::model::Model;
 use super::overlay::{Overlay, Sheet};
 use super::{layout, text};
-use crate::human;
-use crate::output;
+use crate::{human, output};
 
 /// How the screen looks beside what it shows.
 #[derive(Debug, Clone, Copy)]
@@ -30,15 +29,15 @@ pub struct Appearance {
 }
 
 /// Draws all of the screen.
-pub fn draw(model: &Model, look: Appearance, buffer: &mut Buffer) {
+pub fn draw(model: &Model, appearance: Appearance, buffer: &mut Buffer) {
     let parts = layout::of(model);
-    header(model, look, parts.header, buffer);
+    header(model, appearance, parts.header, buffer);
     for (pane, area) in parts.panes {
-        panes::draw(model, pane, look, area, buffer);
+        panes::draw(model, pane, appearance, area, buffer);
     }
-    footer(model, look, parts.footer, buffer);
+    footer(model, appearance, parts.footer, buffer);
     if let Some(sheet) = &model.sheet {
-        over(model, sheet, look, buffer);
+        over(model, sheet, appearance, buffer);
     }
 }
 
@@ -60,21 +59,21 @@ impl Appearance {
 }
 
 /// What is wrong, else a summary; on the right the age of it.
-fn header(model: &Model, look: Appearance, area: Rect, buffer: &mut Buffer) {
-    let age = match model.age(look.now) {
+fn header(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
+    let age = match model.age(appearance.now) {
         // What changes many times a second is not readable, and costs a slow terminal.
         Some(age) if age < Duration::from_secs(1) => "under 1 s old".into(),
         Some(age) => format!("{} old", human::duration(age)),
         None => "nothing seen yet".into(),
     };
-    let room = usize::from(area.width).saturating_sub(text::width(&age) + 2);
-    let (said, style) = match model.warning(look.now) {
+    let available = usize::from(area.width).saturating_sub(text::width(&age) + 2);
+    let (notice, style) = match model.warning(appearance.now) {
         Some(warning) => (warning, output::Style::Red),
         None => (summary(model), output::Style::Bold),
     };
-    line(&text::cut_end(&said, room), look.style(style), area, buffer);
+    line(&text::cut_end(&notice, available), appearance.style(style), area, buffer);
     let right = Rect { x: area.right().saturating_sub(text::width(&age).min(999) as u16), ..area }.intersection(area);
-    line(&age, look.style(output::Style::Dim), right, buffer);
+    line(&age, appearance.style(output::Style::Dim), right, buffer);
 }
 
 fn summary(model: &Model) -> String {
@@ -96,8 +95,8 @@ fn summary(model: &Model) -> String {
 }
 
 /// What was said last, else what is under way, else the keys.
-fn footer(model: &Model, look: Appearance, area: Rect, buffer: &mut Buffer) {
-    let (said, style) = if model.is_typing {
+fn footer(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
+    let (notice, style) = if model.is_typing {
         (format!("show only what mentions: {}_   (Enter: done, Esc: everything)", model.filter), output::Style::Cyan)
     } else if let Some(notice) = &model.notice {
         (notice.clone(), output::Style::Cyan)
@@ -111,11 +110,11 @@ fn footer(model: &Model, look: Appearance, area: Rect, buffer: &mut Buffer) {
         let keys = "Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d drain  / filter  ? help  q quit";
         (keys.into(), output::Style::Dim)
     };
-    line(&text::cut_end(&said, usize::from(area.width)), look.style(style), area, buffer);
+    line(&text::cut_end(&notice, usize::from(area.width)), appearance.style(style), area, buffer);
 }
 
 /// A sheet in a frame, over what lies there.
-fn over(model: &Model, sheet: &Sheet, look: Appearance, buffer: &mut Buffer) {
+fn over(model: &Model, sheet: &Sheet, appearance: Appearance, buffer: &mut Buffer) {
     let (area, lines) = layout::sheet(model, sheet);
     let inside = usize::from(area.height.saturating_sub(2));
     let last = lines.len().saturating_sub(inside);
@@ -128,7 +127,7 @@ fn over(model: &Model, sheet: &Sheet, look: Appearance, buffer: &mut Buffer) {
     }
     Clear.render(area, buffer);
     let inner = block.inner(area);
-    block.border_style(look.style(output::Style::Cyan)).render(area, buffer);
+    block.border_style(appearance.style(output::Style::Cyan)).render(area, buffer);
     for (row, text) in (inner.y..inner.bottom()).zip(&lines[top..]) {
         let at = Rect { x: inner.x + 1, y: row, width: inner.width.saturating_sub(2), height: 1 };
         line(text, Style::default(), at, buffer);

@@ -13,11 +13,9 @@ use tokio::time::{sleep, timeout};
 use super::rows::render;
 use crate::connection::{Connection, Reading, unconfirmed};
 use crate::exit::{Code, Failure};
-use crate::human;
 use crate::output::{self, OutputFormat, Style};
-use crate::stderr;
 use crate::terminal::{self, Picture};
-use crate::timestamp;
+use crate::{human, stderr, timestamp};
 
 /// Uptimes grow without events: redrawn at least this often.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -34,7 +32,7 @@ const EVENTS_SHOWN: usize = 6;
 /// # Errors
 /// There is no such path, or standard output cannot be written.
 pub async fn run(connection: &Connection, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
-    let (happened, happening) = watch::channel(Happened::default());
+    let (happened, happening) = watch::channel(RecentEvents::default());
     tokio::select! {
         biased;
         drawn = redraw(connection, path.clone(), reading, happening) => drawn,
@@ -45,14 +43,14 @@ pub async fn run(connection: &Connection, path: Option<Path>, reading: Reading) 
 
 /// What happened, as far as it was heard.
 #[derive(Debug, Default)]
-struct Happened {
+struct RecentEvents {
     /// The number of the last event.
     number: u64,
     /// The last ones that concern what is shown, the oldest first.
     latest: VecDeque<EventRow>,
 }
 
-impl Happened {
+impl RecentEvents {
     fn note(&mut self, event: EventRow, path: Option<&Path>) {
         self.number = event.number;
         if concerns(&event, path) {
@@ -75,7 +73,7 @@ async fn redraw(
     connection: &Connection,
     path: Option<Path>,
     reading: Reading,
-    mut happening: watch::Receiver<Happened>,
+    mut happening: watch::Receiver<RecentEvents>,
 ) -> Result<(), Failure> {
     let mut screen = Screen::new(reading.output);
     loop {
@@ -87,7 +85,7 @@ async fn redraw(
             }
             Err(Failure { code: Some(Code::Unreached), error }) => {
                 let why = error.map(|error| format!("{error:#}")).unwrap_or_default();
-                screen.complain(why)?;
+                screen.show_error(why)?;
             }
             Err(failure) => return Err(failure),
         }
@@ -98,7 +96,7 @@ async fn redraw(
 }
 
 /// Notes events, at any node that answers, for as long as it is awaited.
-async fn listen(connection: &Connection, path: Option<Path>, happened: watch::Sender<Happened>) {
+async fn listen(connection: &Connection, path: Option<Path>, happened: watch::Sender<RecentEvents>) {
     loop {
         let after = happened.borrow().number;
         if let Ok(mut items) = connection.stream(Call::Events { after, last: None, follow: true }).await {
@@ -129,10 +127,10 @@ impl Screen {
     }
 
     /// Says what is wrong, under what was shown last.
-    fn complain(&mut self, why: String) -> Result<(), Failure> {
+    fn show_error(&mut self, why: String) -> Result<(), Failure> {
         let is_new = self.remark.as_ref() != Some(&why);
         if is_new && !self.is_drawn() {
-            stderr::say(&why);
+            stderr::eprint_message(&why);
         }
         self.remark = Some(why);
         if self.is_drawn() { self.picture.draw(&self.drawing()) } else { Ok(()) }
@@ -144,17 +142,17 @@ impl Screen {
 
     /// On a terminal every look is drawn. Elsewhere a drawing is data: one for each change that is more than time passing.
     fn show(&mut self, rows: Vec<TreeRow>, remark: Option<String>) -> Result<(), Failure> {
-        let is_news = self.is_empty || timeless(&rows) != timeless(&self.rows);
+        let has_changed = self.is_empty || without_times(&rows) != without_times(&self.rows);
         let is_new_remark = remark.is_some() && remark != self.remark;
         (self.rows, self.remark, self.is_empty) = (rows, remark, false);
         if self.is_drawn() {
             return self.picture.draw(&self.drawing());
         }
         if let (true, Some(remark)) = (is_new_remark, &self.remark) {
-            stderr::say(remark);
+            stderr::eprint_message(remark);
         }
         match self.format {
-            _ if !is_news => Ok(()),
+            _ if !has_changed => Ok(()),
             OutputFormat::Table => output::emit(&(render(&self.rows, false) + "\n")),
             OutputFormat::Json => output::emit_json_line(&self.rows),
         }
@@ -177,7 +175,7 @@ impl Screen {
 }
 
 /// The rows without what changes by time alone.
-fn timeless(rows: &[TreeRow]) -> Vec<TreeRow> {
+fn without_times(rows: &[TreeRow]) -> Vec<TreeRow> {
     rows.iter().map(|row| TreeRow { uptime_ms: None, ..row.clone() }).collect()
 }
 
@@ -194,13 +192,13 @@ mod tests {
     #[test]
     fn the_last_events_that_concern_what_is_shown_stand_below_it() {
         let shown: Path = "/shop/ingest".parse().unwrap();
-        let mut happened = Happened::default();
+        let mut happened = RecentEvents::default();
         for (number, path) in [(1, Some("/shop/ingest")), (2, Some("/shop/ingest/feed")), (3, Some("/shop/ingester"))] {
             happened.note(event(number, path), Some(&shown));
         }
         happened.note(event(4, Some("/shop")), Some(&shown));
         happened.note(event(5, None), Some(&shown));
-        let numbers = |happened: &Happened| happened.latest.iter().map(|event| event.number).collect::<Vec<_>>();
+        let numbers = |happened: &RecentEvents| happened.latest.iter().map(|event| event.number).collect::<Vec<_>>();
         assert_eq!((numbers(&happened), happened.number), (vec![1, 2, 5], 5));
         (6..20).for_each(|number| happened.note(event(number, Some("/solo")), None));
         assert_eq!(numbers(&happened), [14, 15, 16, 17, 18, 19]);

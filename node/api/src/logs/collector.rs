@@ -25,7 +25,7 @@ pub struct LogCollector {
     nodes: LogNodes,
     began: Duration,
     asked: BTreeSet<NodeName>,
-    next_look: Instant,
+    next_poll: Instant,
     sources: JoinSet<Option<NodeName>>,
     merge: Merge,
 }
@@ -33,9 +33,9 @@ pub struct LogCollector {
 impl LogCollector {
     /// Asks every known node. Nodes that are down are included, because each may have run the child.
     pub fn start(request: LogRequest, nodes: LogNodes) -> Self {
-        let (began, next_look) = (UNIX_EPOCH.elapsed().unwrap_or_default(), Instant::now());
+        let (began, next_poll) = (UNIX_EPOCH.elapsed().unwrap_or_default(), Instant::now());
         let (asked, sources, merge) = Default::default();
-        let mut collector = Self { request, nodes, began, asked, next_look, sources, merge };
+        let mut collector = Self { request, nodes, began, asked, next_poll, sources, merge };
         collector.ask_new_nodes(false);
         collector
     }
@@ -46,10 +46,10 @@ impl LogCollector {
             return self.merge.next().await;
         }
         loop {
-            if Instant::now() >= self.next_look {
+            if Instant::now() >= self.next_poll {
                 self.ask_new_nodes(true);
             }
-            if let Ok(items) = timeout_at(self.next_look, self.merge.next()).await {
+            if let Ok(items) = timeout_at(self.next_poll, self.merge.next()).await {
                 return items;
             }
         }
@@ -61,7 +61,7 @@ impl LogCollector {
     }
 
     fn ask_new_nodes(&mut self, is_late: bool) {
-        self.next_look = Instant::now() + NEW_NODES_EVERY;
+        self.next_poll = Instant::now() + NEW_NODES_EVERY;
         let names = self.request.options.node.clone().map_or_else(|| self.nodes.names(), |only| [only].into());
         for name in names.into_iter().filter(|name| self.asked.insert(name.clone())) {
             let mut request = self.request.clone();

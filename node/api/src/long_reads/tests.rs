@@ -19,7 +19,7 @@ async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refus
     }
     assert_eq!(began.elapsed(), TRANSFER_TURN);
     assert_eq!(reads.turn_for_log().await.err(), Some(Busy("it is sending too many large answers".into())));
-    assert_eq!(began.elapsed(), TRANSFER_TURN + PATIENCE);
+    assert_eq!(began.elapsed(), TRANSFER_TURN + QUEUE_LIMIT);
     assert_eq!(reads.turn(began).await.during(async { "sent" }).await, "sent");
 }
 
@@ -48,10 +48,10 @@ async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuse
     assert_eq!(until_applied(published.clone(), 6 + FAR_BEHIND).await, refusal);
     assert_eq!(began.elapsed(), Duration::ZERO);
     assert_eq!(until_applied(published.clone(), 5 + FAR_BEHIND).await, refusal);
-    assert_eq!(began.elapsed(), PATIENCE);
+    assert_eq!(began.elapsed(), QUEUE_LIMIT);
 
     let applying = async {
-        tokio::time::sleep(PATIENCE / 2).await;
+        tokio::time::sleep(QUEUE_LIMIT / 2).await;
         publish.send_replace(state_at(6));
     };
     assert_eq!(tokio::join!(until_applied(published, 6), applying).0, Ok(()));

@@ -101,7 +101,7 @@ async fn read_requests(
     queues: &mut JoinSet<()>,
     opened: mpsc::UnboundedSender<OpenRequest>,
 ) -> Result<(), SendError> {
-    let room = Arc::new(Semaphore::new(OPEN_MESSAGES));
+    let open_messages = Arc::new(Semaphore::new(OPEN_MESSAGES));
     loop {
         let (line, long_line) = read_line(reader, &outbox.state.long_lines).await?;
         if line.is_empty() {
@@ -115,7 +115,7 @@ async fn read_requests(
         // The waits below depend on this child, so they must not hold up the long lines of others.
         drop((line, long_line));
         let count = if let Ok((_, Request::Send { messages, .. })) = &parsed { messages.len() } else { 1 };
-        let place = room.clone().acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32).await;
+        let place = open_messages.clone().acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32).await;
         let (reference, response) = match parsed {
             Ok((reference, Request::Send { to, messages, when })) => {
                 let queued = outbox.push(to, messages, when, false, queues).await;

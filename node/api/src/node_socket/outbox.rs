@@ -55,15 +55,15 @@ struct QueuedRequest {
     when: Option<SendTime>,
     is_ask: bool,
     weight: u64,
-    outcome: oneshot::Sender<Result<Taken, Rejection>>,
-    _room: [Option<OwnedSemaphorePermit>; 2],
+    outcome: oneshot::Sender<Result<AcceptedRequest, Rejection>>,
+    _permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
 /// A request that waits for its write. If it is dropped before the write begins, nothing is sent.
-pub(super) struct Queued(oneshot::Receiver<Result<Taken, Rejection>>);
+pub(super) struct Queued(oneshot::Receiver<Result<AcceptedRequest, Rejection>>);
 
 /// A request that the mailbox has accepted.
-pub(super) struct Taken {
+pub(super) struct AcceptedRequest {
     pub accepted: Accepted,
     /// The number of its last message.
     pub number: u64,
@@ -72,7 +72,7 @@ pub(super) struct Taken {
 }
 
 impl Queued {
-    pub async fn outcome(self) -> Result<Taken, SendError> {
+    pub async fn outcome(self) -> Result<AcceptedRequest, SendError> {
         Ok(self.0.await.unwrap_or(Err(Rejection::Unknown))?)
     }
 }
@@ -101,12 +101,12 @@ impl Outbox {
     ) -> Queued {
         let weight = messages.iter().map(NewMessage::weight).sum::<u64>().max(MESSAGE_OVERHEAD);
         let bytes = weight.min(QUEUED_BYTES as u64) as u32;
-        let own_room = self.queued_bytes.clone().acquire_many_owned(bytes).await.ok();
+        let own_permit = self.queued_bytes.clone().acquire_many_owned(bytes).await.ok();
         // An ask may wait for slow workers. Meanwhile it must not hold up other children, which may be those workers.
         let shared_bytes = if is_ask && bytes as usize <= LARGE { 0 } else { bytes };
-        let shared_room = self.state.queued_bytes.clone().acquire_many_owned(shared_bytes).await.ok();
+        let shared_permit = self.state.queued_bytes.clone().acquire_many_owned(shared_bytes).await.ok();
         let (outcome, queued) = oneshot::channel();
-        let request = QueuedRequest { messages, when, is_ask, weight, outcome, _room: [own_room, shared_room] };
+        let request = QueuedRequest { messages, when, is_ask, weight, outcome, _permits: [own_permit, shared_permit] };
         let mut queues = self.queues();
         let queue = queues.entry(to.clone()).or_insert_with(|| MailboxQueue {
             waiting: VecDeque::new(),
@@ -116,12 +116,12 @@ impl Outbox {
         queue.waiting.push_back(request);
         if !std::mem::replace(&mut queue.has_task, true) {
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(self.clone().work_off(to, queue.asks.clone()));
+            tasks.spawn(self.clone().drain_queue(to, queue.asks.clone()));
         }
         Queued(queued)
     }
 
-    async fn work_off(self: Arc<Self>, to: Path, asks: Arc<Semaphore>) {
+    async fn drain_queue(self: Arc<Self>, to: Path, asks: Arc<Semaphore>) {
         while let Some(mut waiting) = self.take_waiting(&to) {
             while let Some(is_ask) = waiting.front().map(|request| request.is_ask) {
                 let is_reachable = match is_ask {
@@ -263,7 +263,7 @@ fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<Owned
             accepted.known_as = sent.duplicates;
         }
         // The child may have given up.
-        _ = request.outcome.send(Ok(Taken { accepted, number, _place: place.take() }));
+        _ = request.outcome.send(Ok(AcceptedRequest { accepted, number, _place: place.take() }));
     }
 }
 

@@ -21,7 +21,7 @@ use pando_supervision::cluster::{ProcessPhase, Stage};
 use pando_supervision::{Cluster, Event, EventKind, report};
 
 /// A child that is not ready by then is told of as it is.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TRACE_LIMIT: Duration = Duration::from_secs(600);
 
 /// The specs that were applied and are not whole yet, at most one of each tree.
 #[derive(Debug)]
@@ -66,8 +66,8 @@ impl Applies {
     }
 
     /// What an event ends. `state` is as it is after it, or later.
-    pub fn hear(&mut self, event: &Event, state: &Cluster) -> Vec<Span> {
-        let mut ended = self.late(event.at);
+    pub fn handle_event(&mut self, event: &Event, state: &Cluster) -> Vec<Span> {
+        let mut ended = self.expire(event.at);
         let Some(path) = &event.path else { return ended };
         match event.kind {
             EventKind::TreeApplied => {
@@ -80,7 +80,7 @@ impl Applies {
             _ => {}
         }
         if let Some(apply) = self.open.get_mut(&path.tree()) {
-            ended.extend(apply.hear(event, path));
+            ended.extend(apply.handle_event(event, path));
             if apply.awaited.is_empty() {
                 ended.extend(self.open.remove(&path.tree()).map(|apply| apply.end(&path.tree(), event.wall, None)));
             }
@@ -88,18 +88,18 @@ impl Applies {
         ended
     }
 
-    /// When [`Self::late`] is to be asked next, in cluster time; `None` while nothing is awaited.
-    pub fn next_late(&self) -> Option<Duration> {
-        self.open.values().map(|apply| apply.at + PATIENCE).min()
+    /// When [`Self::expire`] is to be asked next, in cluster time; `None` while nothing is awaited.
+    pub fn next_deadline(&self) -> Option<Duration> {
+        self.open.values().map(|apply| apply.at + TRACE_LIMIT).min()
     }
 
     /// Those that are not whole after ten minutes of cluster time, at `now`. The wall clock may have been set meanwhile.
-    pub fn late(&mut self, now: Duration) -> Vec<Span> {
-        let late = self.open.iter().filter(|(_, apply)| apply.at + PATIENCE <= now);
+    pub fn expire(&mut self, now: Duration) -> Vec<Span> {
+        let late = self.open.iter().filter(|(_, apply)| apply.at + TRACE_LIMIT <= now);
         let late: Vec<(TreeName, u64)> = late.map(|(tree, apply)| (tree.clone(), apply.began)).collect();
-        let patience = u64::try_from(PATIENCE.as_millis()).unwrap_or(u64::MAX);
+        let limit = u64::try_from(TRACE_LIMIT.as_millis()).unwrap_or(u64::MAX);
         let give_up = |(tree, began): (TreeName, u64)| {
-            self.give_up(&tree, began.saturating_add(patience), "ten minutes have passed")
+            self.give_up(&tree, began.saturating_add(limit), "ten minutes have passed")
         };
         late.into_iter().flat_map(give_up).collect()
     }
@@ -142,7 +142,7 @@ impl TracedApply {
         Self { context, at: event.at, began: event.wall, text: event.sentence().into_owned(), awaited, children }
     }
 
-    fn hear(&mut self, event: &Event, path: &Path) -> Vec<Span> {
+    fn handle_event(&mut self, event: &Event, path: &Path) -> Vec<Span> {
         let mut ended = Vec::new();
         let Some(child) = self.awaited.get_mut(path) else { return ended };
         let next = match event.kind {

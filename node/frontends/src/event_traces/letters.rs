@@ -25,7 +25,7 @@ impl TracedDeadLetters {
     }
 
     /// The spans of those that are new at a mailbox.
-    pub fn look(&mut self, at: &Path, state: &Cluster) -> Vec<Span> {
+    pub fn new_spans(&mut self, at: &Path, state: &Cluster) -> Vec<Span> {
         let Some(mailbox) = state.mailbox(at) else {
             self.known.remove(at);
             return Vec::new();

@@ -31,19 +31,19 @@ fn tree(children: &[&str], argument: &str) -> Change {
 }
 
 /// A cluster of one node, and what its voters make of it.
-struct Story {
+struct Scenario {
     cluster: Cluster,
     applies: Applies,
     client: u128,
     wall: u64,
 }
 
-impl Story {
+impl Scenario {
     fn new() -> Self {
-        let mut story =
+        let mut scenario =
             Self { cluster: Cluster::default(), applies: Applies::new("c".into()), client: 0, wall: 1_700_000_000_000 };
-        story.step(Command::RaiseRules(pando_supervision::RULES));
-        story.step(Command::GrantSession(SessionRequest {
+        scenario.step(Command::RaiseRules(pando_supervision::RULES));
+        scenario.step(Command::GrantSession(SessionRequest {
             node: "n1".parse().unwrap(),
             nonce: 1,
             address: "n1:1".into(),
@@ -54,7 +54,7 @@ impl Story {
             proven_over: Vec::new(),
             stopped: Vec::new(),
         }));
-        story
+        scenario
     }
 
     /// A tenth of a second later.
@@ -63,11 +63,11 @@ impl Story {
         let at = self.cluster.head.now + Duration::from_millis(100);
         let applied = apply(&mut self.cluster, Stamp { at, wall: self.wall }, command);
         assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
-        self.hear(&applied.events)
+        self.handle_event(&applied.events)
     }
 
-    fn hear(&mut self, events: &[Event]) -> Vec<Span> {
-        events.iter().flat_map(|event| self.applies.hear(event, &self.cluster)).collect()
+    fn handle_event(&mut self, events: &[Event]) -> Vec<Span> {
+        events.iter().flat_map(|event| self.applies.handle_event(event, &self.cluster)).collect()
     }
 
     fn write(&mut self, change: Change) -> Vec<Span> {
@@ -104,11 +104,11 @@ impl Story {
 
 #[test]
 fn a_tree_is_one_trace_from_its_apply_to_the_last_child_that_is_ready() {
-    let mut story = Story::new();
-    let mut spans = story.write(tree(&["a", "b"], ""));
+    let mut scenario = Scenario::new();
+    let mut spans = scenario.write(tree(&["a", "b"], ""));
     for path in ["/t/a", "/t/b"] {
-        spans.extend(story.started(path));
-        spans.extend(story.ready(path));
+        spans.extend(scenario.started(path));
+        spans.extend(scenario.ready(path));
     }
     assert_eq!(
         names(&spans),
@@ -135,29 +135,29 @@ fn a_tree_is_one_trace_from_its_apply_to_the_last_child_that_is_ready() {
     let distinct: BTreeSet<u64> = spans.iter().map(|span| span.context.span.0).collect();
     assert_eq!(distinct.len(), spans.len());
     assert!(spans.iter().all(|span| span.context.trace == root.context.trace));
-    assert_eq!(story.ready("/t/a"), [], "it is over");
+    assert_eq!(scenario.ready("/t/a"), [], "it is over");
 }
 
 #[test]
 fn only_what_an_apply_changes_is_part_of_it_and_one_that_changes_nothing_that_runs_is_over_at_once() {
-    let mut story = Story::new();
-    story.write(tree(&["a"], ""));
-    story.started("/t/a");
-    story.ready("/t/a");
-    story.write(tree(&["a", "b"], ""));
-    story.started("/t/b");
-    let spans = story.ready("/t/b");
+    let mut scenario = Scenario::new();
+    scenario.write(tree(&["a"], ""));
+    scenario.started("/t/a");
+    scenario.ready("/t/a");
+    scenario.write(tree(&["a", "b"], ""));
+    scenario.started("/t/b");
+    let spans = scenario.ready("/t/b");
     assert_eq!(names(&spans), [("become ready", 100), ("child /t/b", 200), ("apply t", 200)]);
-    let spans = story.write(tree(&["a"], ""));
+    let spans = scenario.write(tree(&["a"], ""));
     assert_eq!(names(&spans), [("apply t", 0)]);
 }
 
 #[test]
 fn what_does_not_become_ready_is_told_with_the_reason() {
-    let mut story = Story::new();
-    story.write(tree(&["a"], ""));
-    story.started("/t/a");
-    let spans = story.write(tree(&["a"], "changed"));
+    let mut scenario = Scenario::new();
+    scenario.write(tree(&["a"], ""));
+    scenario.started("/t/a");
+    let spans = scenario.write(tree(&["a"], "changed"));
     let names: Vec<_> = spans.iter().map(|span| (span.name.as_str(), span.error.is_some())).collect();
     assert_eq!(names, [("become ready", true), ("child /t/a", true), ("apply t", true)]);
     let why = spans[2].error.as_deref().unwrap();
@@ -167,10 +167,10 @@ fn what_does_not_become_ready_is_told_with_the_reason() {
 #[test]
 fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
     let first = |wall| {
-        let mut story = Story { wall, ..Story::new() };
-        story.write(tree(&["a"], ""));
-        story.started("/t/a");
-        story.ready("/t/a").last().unwrap().context.trace
+        let mut scenario = Scenario { wall, ..Scenario::new() };
+        scenario.write(tree(&["a"], ""));
+        scenario.started("/t/a");
+        scenario.ready("/t/a").last().unwrap().context.trace
     };
     assert_eq!(first(1_700_000_000_000), first(1_700_000_000_000), "all voters of one make the same");
     assert_ne!(first(1_700_000_000_000), first(1_700_000_001_000));
@@ -178,13 +178,13 @@ fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
 
 #[test]
 fn a_new_leader_tells_what_the_former_one_would_have_told() {
-    let mut one = Story::new();
+    let mut one = Scenario::new();
     one.write(tree(&["a"], ""));
-    let mut other = Story { applies: Applies::new("c".into()), cluster: one.cluster.clone(), ..one };
+    let mut other = Scenario { applies: Applies::new("c".into()), cluster: one.cluster.clone(), ..one };
     let events: Vec<Event> = other.cluster.events.values().map(|event| event.as_ref().clone()).collect();
-    let late = other.hear(&events);
-    let mut again = Story { applies: Applies::new("c".into()), cluster: other.cluster.clone(), ..other };
-    assert_eq!(again.hear(&events), late);
+    let late = other.handle_event(&events);
+    let mut again = Scenario { applies: Applies::new("c".into()), cluster: other.cluster.clone(), ..other };
+    assert_eq!(again.handle_event(&events), late);
     again.started("/t/a");
     let spans = again.ready("/t/a");
     assert_eq!(names(&spans), [("become ready", 100), ("child /t/a", 200), ("apply t", 200)]);

@@ -172,7 +172,7 @@ async fn metrics(
         lease: node_state.lease,
         runs: node_state.children.board().read(None, true).await,
         services: node_state.services.read(),
-        room: node_state.children.room(),
+        disk_space: node_state.children.room(),
         certificate_end: node_state.credentials.now().valid_until(),
         memory: node_state.memory.clone(),
         node: node_state.node.clone(),

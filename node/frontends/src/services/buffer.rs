@@ -37,9 +37,9 @@ impl LentBuffer {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Self>> {
         let mut buffer = Self::take();
-        let mut room = ReadBuf::new(&mut buffer.bytes[offset..]);
-        ready!(Pin::new(from).poll_read(cx, &mut room))?;
-        buffer.filled = offset..offset + room.filled().len();
+        let mut unfilled = ReadBuf::new(&mut buffer.bytes[offset..]);
+        ready!(Pin::new(from).poll_read(cx, &mut unfilled))?;
+        buffer.filled = offset..offset + unfilled.filled().len();
         Poll::Ready(Ok(buffer))
     }
 

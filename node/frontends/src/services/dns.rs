@@ -86,7 +86,7 @@ impl DnsSockets {
                     });
                 }
                 accepted = tcp.accept(), if connections.len() < AT_ONCE.into() => match accepted {
-                    Ok((client, _)) => _ = connections.spawn(converse(client, zone)),
+                    Ok((client, _)) => _ = connections.spawn(serve_tcp(client, zone)),
                     Err(_) => sleep(Duration::from_millis(50)).await,
                 },
             }
@@ -95,13 +95,13 @@ impl DnsSockets {
 }
 
 /// The next datagram, if it is a query.
-async fn receive(socket: &UdpSocket, room: &mut [u8]) -> Option<(DnsQuery, ReturnPath)> {
+async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(DnsQuery, ReturnPath)> {
     let (length, path) =
-        socket.async_io(Interest::READABLE, || ReturnPath::receive(socket.as_fd(), room)).await.ok()?;
-    Some((DnsQuery::read(&room[..length])?, path))
+        socket.async_io(Interest::READABLE, || ReturnPath::receive(socket.as_fd(), buffer)).await.ok()?;
+    Some((DnsQuery::read(&buffer[..length])?, path))
 }
 
-async fn converse(mut client: TcpStream, zone: Arc<ClusterZone>) {
+async fn serve_tcp(mut client: TcpStream, zone: Arc<ClusterZone>) {
     _ = client.set_nodelay(true);
     while let Ok(Some(())) = timeout(EXCHANGE_LIMIT, exchange(&mut client, &zone)).await {}
 }

@@ -122,7 +122,7 @@ impl Forwarder {
     /// lately come last. The time in which the last worker is being stopped for its replacement does not count.
     async fn find_worker(&self, ends: ClientAddresses, turn: usize) -> Option<WorkerLink> {
         let (port, mut excused) = (ends.destination.port(), Duration::ZERO);
-        let (began, mut pause, mut patience) = (Instant::now(), FIRST_PAUSE, self.dial);
+        let (began, mut pause, mut dial_limit) = (Instant::now(), FIRST_PAUSE, self.dial);
         loop {
             let routes = self.routes.borrow().clone();
             let service = routes.service(port)?;
@@ -148,7 +148,7 @@ impl Forwarder {
                 let is_gone = |now: &RoutingTable| now.service(port).is_none_or(|now| !now.workers.contains(worker));
                 // To give up on a slow node helps only if there is another one.
                 let has_choice = service.workers.iter().any(|(_, other)| other != at);
-                let limit = if has_choice { patience.min(left()) } else { left() };
+                let limit = if has_choice { dial_limit.min(left()) } else { left() };
                 let tried = tokio::select! {
                     biased;
                     tried = timeout(limit.max(self.dial), self.connect(*run, node, service, client)) => tried,
@@ -169,7 +169,7 @@ impl Forwarder {
                     Ok(Err(error)) => tracing::debug!(node = %node.name, %error, "no tunnel"),
                     Err(_) if left().is_zero() => return None,
                     // The node may only be slow.
-                    Err(_) => patience = patience.saturating_mul(2),
+                    Err(_) => dial_limit = dial_limit.saturating_mul(2),
                 }
                 failed_nodes.push(*at);
             }

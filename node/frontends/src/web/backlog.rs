@@ -10,11 +10,11 @@ use pando_supervision::mail::State;
 use super::widgets::{counted, number};
 
 /// A shorter wait is never a problem, because the rates cover one minute.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HARMLESS_WAIT: Duration = Duration::from_secs(60);
 /// It is a problem if a message has waited this long, or if the mailbox needs longer to become empty.
 const TOO_LONG: Duration = Duration::from_secs(300);
 /// The search for the oldest message passes over at most so many that are held or delayed.
-const PASSED_OVER: usize = 10_000;
+const MOST_SKIPPED: usize = 10_000;
 
 /// Messages that wait too long.
 pub struct Backlog {
@@ -26,10 +26,10 @@ pub struct Backlog {
 
 /// Messages do not count while they wait for a retry or for an earlier message of their key.
 pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
-    if row.paused || row.closed || row.oldest_ms? < PATIENCE.as_millis() as u64 {
+    if row.paused || row.closed || row.oldest_ms? < HARMLESS_WAIT.as_millis() as u64 {
         return None;
     }
-    let mut messages = cluster.mailbox(&row.path)?.messages.values().take(PASSED_OVER);
+    let mut messages = cluster.mailbox(&row.path)?.messages.values().take(MOST_SKIPPED);
     let oldest =
         messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
     let (age, due) = (cluster.head.now.saturating_sub(oldest.content.at), row.waiting.saturating_sub(row.delayed));
@@ -41,7 +41,7 @@ pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
 /// What happens if the rates of the last minute stay. It is `None` if that is no problem.
 fn outlook(age: Duration, due: u64, sent: u64, done: u64) -> Option<String> {
     let needs = (due * 60).checked_div(done.saturating_sub(sent)).map(Duration::from_secs);
-    if age < PATIENCE || (age < TOO_LONG && needs.is_some_and(|needs| needs <= TOO_LONG)) {
+    if age < HARMLESS_WAIT || (age < TOO_LONG && needs.is_some_and(|needs| needs <= TOO_LONG)) {
         return None;
     }
     let rates = format!("In the last minute, {} came in and {} done.", number(sent), counted(done, "was", "were"));

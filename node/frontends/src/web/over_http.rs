@@ -97,15 +97,15 @@ impl Dashboard {
             return Ok(self.login_form(form, Some("This token is unknown, has expired or was revoked.")));
         };
         if self.api.inspect(&caller, Freshness::Stale).await.is_err() {
-            let complaint = "This token may not read. The page needs the role viewer, operator or admin.";
-            return Ok(self.login_form(form, Some(complaint)));
+            let message = "This token may not read. The page needs the role viewer, operator or admin.";
+            return Ok(self.login_form(form, Some(message)));
         }
         let next = PageAddress::parse(form.text("page"), form.text("query"));
         Ok(PageResponse::redirect(&next.to_string()).with_cookie(&self.cookie_name(), token, is_tls))
     }
 
-    fn login_form(&self, address: &PageAddress, complaint: Option<&str>) -> PageResponse {
-        self.notice(None, pages::login(address, complaint))
+    fn login_form(&self, address: &PageAddress, message: Option<&str>) -> PageResponse {
+        self.notice(None, pages::login(address, message))
     }
 
     fn cookie_name(&self) -> String {

@@ -46,7 +46,7 @@ pub struct PageVisit {
     /// The answer to [`remote_query`], if it has arrived.
     pub remote: Option<Arc<Found>>,
     /// Why the submitted form is shown again.
-    pub complaint: Option<String>,
+    pub error_banner: Option<String>,
 }
 
 /// The part of a page that differs from other pages.
@@ -154,11 +154,11 @@ fn dead_end(status: u16, title: &str, why: &str) -> PageContent {
 }
 
 /// The form that asks for a token.
-pub fn login(address: &PageAddress, complaint: Option<&str>) -> PageContent {
+pub fn login(address: &PageAddress, error_banner: Option<&str>) -> PageContent {
     let body = html! {
         form.card.dialog method="post" action="./login" {
             h1 { "Log in" }
-            @if let Some(complaint) = complaint { p.banner.bad role="alert" { (sentence(complaint)) } }
+            @if let Some(error_banner) = error_banner { p.banner.bad role="alert" { (sentence(error_banner)) } }
             p { (sentence("Run `pando dashboard` to log in with your certificate, or enter a token here.")) }
             (hidden(address, &["page", "query"]))
             // Password managers store the token under this name.
@@ -168,5 +168,5 @@ pub fn login(address: &PageAddress, complaint: Option<&str>) -> PageContent {
             button.primary { "Log in" }
         }
     };
-    PageContent { status: if complaint.is_some() { 403 } else { 200 }, ..PageContent::new("", "Log in", body) }
+    PageContent { status: if error_banner.is_some() { 403 } else { 200 }, ..PageContent::new("", "Log in", body) }
 }

@@ -19,7 +19,7 @@ use self::mailboxes::of_mailbox;
 use super::action::PageAction;
 use super::address::PageAddress;
 use super::survey::StateSurvey;
-use super::widgets::{PageTone, counted, word};
+use super::widgets::{PageTone, counted, variant_name};
 
 /// Only so many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;
@@ -168,7 +168,7 @@ fn of_trouble(trouble: &Trouble, since: Option<u64>) -> ClusterProblem {
 }
 
 fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
-    let (name, state) = (&row.name, word(row.state));
+    let (name, state) = (&row.name, variant_name(row.state));
     let title = format!("Node {name} is {state}");
     let problem = ClusterProblem::new(PageTone::of_node(row.state), &state, title, PageAddress::of_node(name));
     let children = counted(row.children, "child", "children");
@@ -230,7 +230,7 @@ impl MemberTrouble<'_> {
         match self.row.verdict {
             Verdict::Failed => "failed child".into(),
             verdict if PageTone::of_verdict(verdict) != self.tone => "unwell child".into(),
-            verdict => word(verdict),
+            verdict => variant_name(verdict),
         }
     }
 }
@@ -294,8 +294,12 @@ fn judge(cluster: &Cluster, row: &TreeRow) -> Option<(PageTone, &'static str)> {
 fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<ClusterProblem> {
     let MemberTrouble { row, tone, phrase, others } = *trouble;
     let (path, explanation) = (&row.path, survey.explain(&row.path).ok()?);
-    let mut problem =
-        ClusterProblem::new(tone, &word(row.verdict), format!("{path} {phrase}"), PageAddress::at("tree", path));
+    let mut problem = ClusterProblem::new(
+        tone,
+        &variant_name(row.verdict),
+        format!("{path} {phrase}"),
+        PageAddress::at("tree", path),
+    );
     if let Some(pool) = path.parent().filter(|_| others > 0) {
         problem.title += &format!(", like {} of its pool", counted(others, "other worker", "other workers"));
         problem.address = PageAddress::at("tree", &pool);

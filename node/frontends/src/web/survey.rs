@@ -130,11 +130,11 @@ impl StateSurvey {
 }
 
 /// A survey, and the task that frees it at the end of its lifetime.
-type KeptSurvey = (Weak<StateSurvey>, JoinSet<()>);
+type CachedSurvey = (Weak<StateSurvey>, JoinSet<()>);
 
 /// Holds the newest survey for each path to which callers are limited.
 #[derive(Default)]
-pub struct SurveyCache(Mutex<BTreeMap<Option<Path>, KeptSurvey>>);
+pub struct SurveyCache(Mutex<BTreeMap<Option<Path>, CachedSurvey>>);
 
 impl SurveyCache {
     /// A survey of the current state. With `may_lag` it may be a moment old.

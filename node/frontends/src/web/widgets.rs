@@ -58,11 +58,11 @@ pub fn badge(tone: PageTone, text: &str) -> Markup {
 }
 
 pub fn verdict_badge(verdict: Verdict) -> Markup {
-    badge(PageTone::of_verdict(verdict), &word(verdict))
+    badge(PageTone::of_verdict(verdict), &variant_name(verdict))
 }
 
 /// The name that a variant has in JSON, with spaces.
-pub fn word(variant: impl Serialize) -> String {
+pub fn variant_name(variant: impl Serialize) -> String {
     serde_json::to_value(variant).unwrap_or_default().as_str().unwrap_or_default().replace('_', " ")
 }
 

@@ -22,13 +22,13 @@ const WAITING: usize = 16_384;
 /// Spans of one request.
 const BATCH: usize = 512;
 /// A span waits this long for others at most.
-const TOGETHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// A collector has this long to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// What waits is delivered within this when the node ends, or not at all.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 /// That the collector takes nothing is said once in this time.
-const SAID_EVERY: Duration = Duration::from_secs(60);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The way to a collector.
 #[derive(Debug)]
@@ -54,9 +54,9 @@ impl Exporter {
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(WAITING)
             .with_max_export_batch_size(BATCH)
-            .with_scheduled_delay(TOGETHER)
+            .with_scheduled_delay(BATCH_DELAY)
             .build();
-        let patient = Patient { exporter, url: url.to_owned(), failing: Mutex::default() };
+        let patient = QuietExporter { exporter, url: url.to_owned(), failing: Mutex::default() };
         let mut processor = BatchSpanProcessor::builder(patient).with_batch_config(batches).build();
         let resource = Resource::builder_empty().with_attributes([
             KeyValue::new("service.name", "pando"),
@@ -83,7 +83,7 @@ impl SpanSink for Exporter {
 
 /// An exporter whose collector may be down for days: that is said, but not for each batch.
 #[derive(Debug)]
-struct Patient {
+struct QuietExporter {
     exporter: SpanExporter,
     url: String,
     failing: Mutex<Failing>,
@@ -91,31 +91,31 @@ struct Patient {
 
 #[derive(Debug, Default)]
 struct Failing {
-    said: Option<Instant>,
+    last_warning: Option<Instant>,
     lost: usize,
 }
 
-impl opentelemetry_sdk::trace::SpanExporter for Patient {
+impl opentelemetry_sdk::trace::SpanExporter for QuietExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
         let exported = self.exporter.export(batch).await;
         // Held by one thread, which does not panic with it.
         let mut failing = self.failing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         match exported {
-            Ok(()) if failing.said.take().is_some() => {
+            Ok(()) if failing.last_warning.take().is_some() => {
                 tracing::info!(collector = self.url, "the collector takes traces again");
             }
             Ok(()) => {}
             Err(error) => {
                 failing.lost += count;
-                if failing.said.is_none_or(|said| said.elapsed() >= SAID_EVERY) {
+                if failing.last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_EVERY) {
                     let spans = std::mem::take(&mut failing.lost);
                     tracing::warn!(
                         collector = self.url, spans, %error,
                         "the collector takes no traces, so they are lost: check that it runs and accepts OTLP over \
                          HTTP at this address; nothing else is affected"
                     );
-                    failing.said = Some(Instant::now());
+                    failing.last_warning = Some(Instant::now());
                 }
             }
         }

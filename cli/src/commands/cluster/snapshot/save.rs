@@ -75,7 +75,7 @@ async fn save_once(
         let record = match item {
             Some(Item::Backup(record)) => record,
             Some(Item::Note(note)) => {
-                stderr::say(note);
+                stderr::eprint_message(note);
                 continue;
             }
             _ => return Err(Failure::unreached(anyhow!("the node stopped before the end of the backup: try again"))),

@@ -30,11 +30,11 @@ const NO_MAILBOXES: &str = "no mailboxes: add the key `mailbox` to a child to gi
 const NO_NODES: &str = "no node has joined yet";
 
 /// Draws a pane.
-pub fn draw(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mut Buffer) {
+pub fn draw(model: &Model, pane: Pane, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     if area.is_empty() {
         return;
     }
-    heading(model, pane, look, Rect { height: 1, ..area }, buffer);
+    heading(model, pane, appearance, Rect { height: 1, ..area }, buffer);
     let below = Rect { y: area.y + 1, height: area.height - 1, ..area };
     let height = usize::from(area.height.saturating_sub(layout::above_rows(pane)));
     let chosen = model.pane == pane;
@@ -48,7 +48,15 @@ pub fn draw(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mu
                 cells
             });
             let columns = columns(tree::HEADINGS, TREE);
-            show(&columns, &rows, at(&model.tree, height, chosen), none(&model.tree, NO_TREES), look, below, buffer);
+            show(
+                &columns,
+                &rows,
+                at(&model.tree, height, chosen),
+                none(&model.tree, NO_TREES),
+                appearance,
+                below,
+                buffer,
+            );
         }
         Pane::Mailboxes => {
             let rows = cells(&model.mailboxes, height, |_, row| mailbox::rows::line(row).to_vec());
@@ -58,7 +66,7 @@ pub fn draw(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mu
                 &rows,
                 at(&model.mailboxes, height, chosen),
                 none(&model.mailboxes, NO_MAILBOXES),
-                look,
+                appearance,
                 below,
                 buffer,
             );
@@ -67,9 +75,17 @@ pub fn draw(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mu
             let rows = cells(&model.nodes, height, |_, row| of_node(row, model));
             let mut columns = columns(node::HEADINGS, NODES);
             columns[SESSION].0 = "LEASE";
-            show(&columns, &rows, at(&model.nodes, height, chosen), none(&model.nodes, NO_NODES), look, below, buffer);
+            show(
+                &columns,
+                &rows,
+                at(&model.nodes, height, chosen),
+                none(&model.nodes, NO_NODES),
+                appearance,
+                below,
+                buffer,
+            );
         }
-        Pane::Events => events(model, chosen, look, below, buffer),
+        Pane::Events => events(model, chosen, appearance, below, buffer),
     }
 }
 
@@ -116,19 +132,19 @@ fn show(
     rows: &[Vec<Cell>],
     chosen: Option<usize>,
     empty: &str,
-    look: Appearance,
+    appearance: Appearance,
     area: Rect,
     buffer: &mut Buffer,
 ) {
     if rows.is_empty() {
         let at = Rect { x: area.x + 2, width: area.width.saturating_sub(2), ..area };
-        return line(empty, look.style(Style::Dim), at, buffer);
+        return line(empty, appearance.style(Style::Dim), at, buffer);
     }
-    table::draw(columns, rows, chosen, look, area, buffer);
+    table::draw(columns, rows, chosen, appearance, area, buffer);
 }
 
 /// Where keys are for another pane, the newest events are shown.
-fn events(model: &Model, is_chosen: bool, look: Appearance, area: Rect, buffer: &mut Buffer) {
+fn events(model: &Model, is_chosen: bool, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     let height = usize::from(area.height);
     let list = &model.events;
     let window = match model.follows_events {
@@ -140,28 +156,28 @@ fn events(model: &Model, is_chosen: bool, look: Appearance, area: Rect, buffer: 
         let is_chosen = is_chosen && at == list.at();
         let row = Rect { y, height: 1, ..area };
         if is_chosen {
-            line(">", look.style(Style::Bold), row, buffer);
+            line(">", appearance.style(Style::Bold), row, buffer);
         }
         let time = timestamp::short(event.at, human::now());
         let begin = Rect { x: row.x + 2, width: row.width.saturating_sub(2), ..row };
-        line(&time, look.style(Style::Dim), begin, buffer);
-        let room = usize::from(begin.width).saturating_sub(time.len() + 2);
-        let right = begin.right().saturating_sub(room as u16);
-        let mut style = look.style(Style::Plain);
+        line(&time, appearance.style(Style::Dim), begin, buffer);
+        let available = usize::from(begin.width).saturating_sub(time.len() + 2);
+        let right = begin.right().saturating_sub(available as u16);
+        let mut style = appearance.style(Style::Plain);
         if is_chosen {
             style = style.add_modifier(Modifier::BOLD | Modifier::REVERSED);
         }
         line(
-            &text::cut_end(&one_line(&event.text), room),
+            &text::cut_end(&one_line(&event.text), available),
             style,
-            Rect { x: right, width: room as u16, ..begin },
+            Rect { x: right, width: available as u16, ..begin },
             buffer,
         );
     }
 }
 
 /// `── Tree ────────── 3 of 12 ──`
-fn heading(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mut Buffer) {
+fn heading(model: &Model, pane: Pane, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     let (name, len, at) = match pane {
         Pane::Tree => ("Tree", model.tree.len(), model.tree.at()),
         Pane::Mailboxes => ("Mailboxes", model.mailboxes.len(), model.mailboxes.at()),
@@ -170,16 +186,16 @@ fn heading(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mut
     };
     let is_chosen = model.pane == pane;
     let (bar, style) = if is_chosen { ("━", Style::Bold) } else { ("─", Style::Dim) };
-    let look_of = look.style(style);
-    line(&bar.repeat(usize::from(area.width)), look_of, area, buffer);
+    let heading_style = appearance.style(style);
+    line(&bar.repeat(usize::from(area.width)), heading_style, area, buffer);
     let filter = if model.filter.is_empty() { String::new() } else { format!(", only {:?}", model.filter) };
-    let room = usize::from(area.width).saturating_sub(4);
-    let name = text::cut_end(&format!(" {name}{filter} "), room);
-    line(&name, look_of, Rect { x: area.x + 2, width: area.width.saturating_sub(2), ..area }, buffer);
+    let available = usize::from(area.width).saturating_sub(4);
+    let name = text::cut_end(&format!(" {name}{filter} "), available);
+    line(&name, heading_style, Rect { x: area.x + 2, width: area.width.saturating_sub(2), ..area }, buffer);
     let place = if is_chosen && len > 0 { format!(" {} of {len} ", at + 1) } else { format!(" {len} ") };
     let taken = text::width(&name) + text::width(&place) + 6;
     if taken < usize::from(area.width) {
         let x = area.right() - 2 - text::width(&place) as u16;
-        line(&place, look_of, Rect { x, width: area.right() - x, ..area }, buffer);
+        line(&place, heading_style, Rect { x, width: area.right() - x, ..area }, buffer);
     }
 }

@@ -21,18 +21,18 @@ pub fn draw(
     columns: &[ColumnHeading],
     rows: &[Vec<Cell>],
     chosen: Option<usize>,
-    look: Appearance,
+    appearance: Appearance,
     area: Rect,
     buffer: &mut Buffer,
 ) {
-    let room = usize::from(area.width).saturating_sub(GAP);
-    let widths = widths(columns, rows, room);
+    let available = usize::from(area.width).saturating_sub(GAP);
+    let widths = widths(columns, rows, available);
     let headings: Vec<Cell> = columns.iter().map(|(heading, _)| Cell::styled(*heading, output::Style::Dim)).collect();
     let all = std::iter::once((&headings, false))
         .chain(rows.iter().enumerate().map(|(index, row)| (row, chosen == Some(index))));
     for (y, (cells, is_chosen)) in (area.y..area.bottom()).zip(all) {
         if is_chosen {
-            line(">", look.style(output::Style::Bold), Rect { y, height: 1, ..area }, buffer);
+            line(">", appearance.style(output::Style::Bold), Rect { y, height: 1, ..area }, buffer);
         }
         let mut x = usize::from(area.x) + GAP;
         for (index, (cell, &width)) in cells.iter().zip(&widths).enumerate() {
@@ -41,7 +41,7 @@ pub fn draw(
             }
             let Ok(from) = u16::try_from(x) else { break };
             let at = Rect { x: from, y, width: area.right().saturating_sub(from), height: 1 };
-            let mut style = look.style(cell.style());
+            let mut style = appearance.style(cell.style());
             if is_chosen {
                 style = style.add_modifier(Modifier::BOLD | Modifier::REVERSED);
             }
@@ -54,7 +54,7 @@ pub fn draw(
 }
 
 /// How wide each column is; 0: it is left out.
-fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], room: usize) -> Vec<usize> {
+fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], available: usize) -> Vec<usize> {
     let full: Vec<usize> = (0..columns.len())
         .map(|index| match rows.iter().map(|row| text::width(row[index].text())).max() {
             None | Some(0) => 0,
@@ -64,9 +64,9 @@ fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], room: usize) -> Vec<usi
     let mut widths = full.clone();
     let (Some(&first), Some(last)) = (full.first(), full.len().checked_sub(1)) else { return widths };
     // A long name is cut before it costs columns, and gets back what they leave.
-    widths[0] = first.min((room * 2 / 5).max(20));
-    while taken(&widths) > room {
-        let over = taken(&widths) - room;
+    widths[0] = first.min((available * 2 / 5).max(20));
+    while taken(&widths) > available {
+        let over = taken(&widths) - available;
         if last > 0 && widths[last] > LAST_AT_LEAST {
             widths[last] = widths[last].saturating_sub(over).max(LAST_AT_LEAST);
             continue;
@@ -80,7 +80,7 @@ fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], room: usize) -> Vec<usi
             }
         }
     }
-    let left = room.saturating_sub(taken(&widths));
+    let left = available.saturating_sub(taken(&widths));
     widths[0] += left.min(first - widths[0].min(first));
     widths
 }

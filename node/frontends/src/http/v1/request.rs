@@ -162,7 +162,7 @@ fn route_of(uri: &Uri, in_route: &RawPathParams) -> String {
     match (in_route.iter().next(), &parts[..]) {
         (Some(("path", _)), [kind, ..]) => format!("/v1/{kind}/{{*path}}"),
         (Some((name, _)), [kind, _]) => format!("/v1/{kind}/{{{name}}}"),
-        (Some((name, _)), [kind, _, verb]) => format!("/v1/{kind}/{{{name}}}/{verb}"),
+        (Some((name, _)), [kind, _, action]) => format!("/v1/{kind}/{{{name}}}/{action}"),
         _ => uri.path().into(),
     }
 }

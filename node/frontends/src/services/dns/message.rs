@@ -142,7 +142,7 @@ impl DnsQuery {
             [0].into_iter().chain(fields.into_iter().flat_map(u16::to_be_bytes)).collect()
         });
         let bytes = [&[0; HEADER_BYTES][..], &self.question].concat();
-        let mut writer = Writer { bytes, room: usize::from(limit) - opt.len() };
+        let mut writer = Writer { bytes, size_limit: usize::from(limit) - opt.len() };
         let (mut answers, mut targets) = (0, Vec::new());
         for record in &records {
             let start = writer.bytes.len();
@@ -209,13 +209,13 @@ fn pointer(offset: usize) -> [u8; 2] {
 
 struct Writer {
     bytes: Vec<u8>,
-    room: usize,
+    size_limit: usize,
 }
 
 impl Writer {
     /// Appends the bytes if all of them fit.
     fn add(&mut self, bytes: &[u8]) -> bool {
-        let fits = self.bytes.len() + bytes.len() <= self.room;
+        let fits = self.bytes.len() + bytes.len() <= self.size_limit;
         if fits {
             self.bytes.extend_from_slice(bytes);
         }

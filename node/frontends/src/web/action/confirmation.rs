@@ -18,7 +18,7 @@ use super::{PageAction, letters};
 use crate::web::address::PageAddress;
 use crate::web::pages::{PageContent, PageVisit};
 use crate::web::survey::StateSurvey;
-use crate::web::widgets::{counted, excerpt, hidden, number, sentence, size, word};
+use crate::web::widgets::{counted, excerpt, hidden, number, sentence, size, variant_name};
 
 /// The page names so many of the affected children or messages.
 const NAMED: usize = 8;
@@ -61,7 +61,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let body = html! {
         form.card.dialog method="post" action="./action" {
             h1 { (title) }
-            @if let Some(complaint) = &visit.complaint { p.banner.bad role="alert" { (complaint) } }
+            @if let Some(error_banner) = &visit.error_banner { p.banner.bad role="alert" { (error_banner) } }
             p.summary { (summary) }
             p { (sentence(&detail)) }
             @if !names.is_empty() {
@@ -215,7 +215,11 @@ fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEf
             counted(differences.len(), "member", "members")
         ),
         detail: "Children are replaced at the pace of their update policy.".into(),
-        names: differences.iter().take(NAMED).map(|one| format!("{} is {}", one.path, word(one.what))).collect(),
+        names: differences
+            .iter()
+            .take(NAMED)
+            .map(|one| format!("{} is {}", one.path, variant_name(one.what)))
+            .collect(),
         ..ActionEffect::default()
     })
 }

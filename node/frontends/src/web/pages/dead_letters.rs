@@ -13,7 +13,7 @@ use crate::web::letter_errors::{error_of, group_of};
 use crate::web::plots::clock;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
-    ago, card, choice, counted, excerpt, filter, number, paged, shortened, sortable_table, table, word,
+    ago, card, choice, counted, excerpt, filter, number, paged, shortened, sortable_table, table, variant_name,
 };
 
 /// The largest groups are shown.
@@ -51,7 +51,7 @@ pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
             samp.payload { (excerpt(&shortened(&letters::payload_start(letter), PAYLOAD_SHOWN))) }
         };
         let key = keys::link(path, letter.content.key().map(|key| &**key));
-        (number.to_string(), [name, key, ago(letter.wall), html! { (word(letter.kind)) }, error])
+        (number.to_string(), [name, key, ago(letter.wall), html! { (variant_name(letter.kind)) }, error])
     });
     let if_empty = if row.dead == 0 { "There are no dead letters." } else { "No dead letter matches this filter." };
     let columns = [

@@ -13,7 +13,7 @@ use crate::web::problems::blockage;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PageTone, ago, badge, card, choice, excerpt, figure, filter, member_link, node_link, number, paged, sentence,
-    since, size, sortable_table, table, word,
+    since, size, sortable_table, table, variant_name,
 };
 
 /// The page of a mailbox shows so many waiting messages, and so many workers.
@@ -120,7 +120,10 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
         let (link, payload) =
             (message::link(&row.path, message.number, &message.id), html! { samp { (excerpt(&message.payload)) } });
         let key = keys::link_of(&row.path, &message.headers);
-        (message.number.to_string(), [link, key, ago(message.enqueued), html! { (word(message.state)) }, payload])
+        (
+            message.number.to_string(),
+            [link, key, ago(message.enqueued), html! { (variant_name(message.state)) }, payload],
+        )
     });
     let table = table(
         [("Id", "name"), ("Key", "wide"), ("Sent", "wide muted"), ("State", "wide"), ("Payload", "text")],

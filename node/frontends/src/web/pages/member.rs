@@ -12,7 +12,7 @@ use super::{PageContent, PageVisit, events, is_small, job, log, trees, trends};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
-    ago, card, counted, excerpt, figure, member_link, node_link, number, output, sentence, when, word,
+    ago, card, counted, excerpt, figure, member_link, node_link, number, output, sentence, variant_name, when,
 };
 
 /// The newest endings that are shown unless the user asks for all.
@@ -25,7 +25,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let body = html! {
         div.head { h1 { (breadcrumbs(&path)) } (trees::health(row, visit)) div.buttons { (buttons(row, visit)) } }
         (figures(row, visit))
-        (story(&explanation, visit))
+        (explanation_card(&explanation, visit))
         (trends::of_member(&path, &visit.survey))
         @if row.kind == Kind::Supervisor {
             (trees::members(visit.survey.subtree(&path).iter().skip(1).collect(), Some(path.depth() + 1), "It has no children.", visit))
@@ -78,7 +78,7 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
 fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
     html! {
         div.figures {
-            (figure("State", word(row.state), ""))
+            (figure("State", variant_name(row.state), ""))
             @if row.kind == Kind::Supervisor {
                 (figure("Children ready", number(row.alive), &format!("of {}", number(row.configured))))
                 (figure("Restarts in the last minute", number(row.restart_rate), ""))
@@ -98,7 +98,7 @@ fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
     }
 }
 
-fn story(explanation: &Explanation, visit: &PageVisit) -> Markup {
+fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Markup {
     let Explanation { row, now, next, gives_up, last, node_losses, avoided_nodes, update, .. } = explanation;
     let status = trees::live(row, visit).map(LiveRun::status_text).unwrap_or_default();
     let facts = html! {
@@ -150,7 +150,7 @@ fn ending(row: &HistoryRow) -> Markup {
                 }
             }
             p.muted {
-                (ago(row.last)) @if row.count > 1 { ", first at " (when(row.first)) } " · " (word(row.cause.class))
+                (ago(row.last)) @if row.count > 1 { ", first at " (when(row.first)) } " · " (variant_name(row.cause.class))
                 @if let Some(incarnation) = row.incarnation { " · incarnation " (incarnation) }
                 @if let Some(node) = &row.node { " on " (node) }
                 " · " (sentence(&row.decision))

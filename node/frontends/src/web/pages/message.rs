@@ -13,7 +13,7 @@ use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::letter_errors::main_line;
 use crate::web::widgets::{
-    PageTone, ago, badge, card, counted, excerpt, member_link, output, sentence, shortened, size, word,
+    PageTone, ago, badge, card, counted, excerpt, member_link, output, sentence, shortened, size, variant_name,
 };
 
 /// A longer payload is cut.
@@ -33,7 +33,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         let marks = Marks::take_from(&mut message.headers);
         let title = format!("Message {}", excerpt(&message.id));
         let body = html! {
-            div.head { h1 { (title) } (badge(PageTone::Quiet, &word(message.state))) }
+            div.head { h1 { (title) } (badge(PageTone::Quiet, &variant_name(message.state))) }
             div.card { dl.facts {
                 (mailbox)
                 dt { "Sent" } dd { (ago(message.enqueued)) }
@@ -50,7 +50,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let title = format!("Dead letter {}", excerpt(&letter.id));
     let body = html! {
         div.head {
-            h1 { (title) } (badge(PageTone::Bad, &word(letter.cause)))
+            h1 { (title) } (badge(PageTone::Bad, &variant_name(letter.cause)))
             div.buttons {
                 @if !visit.survey.mailbox(&path)?.closed { (PageAction::Redrive(path.clone()).button(visit)) }
                 (PageAction::PurgeDead(path.clone()).button(visit))
@@ -68,7 +68,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (headers(&letter.headers))
         } }
         (content("Payload", &letter.payload, letter.payload_base64.as_deref(), letter.bytes))
-        @if let Some(state) = &marks.state { (state_met(state)) }
+        @if let Some(state) = &marks.state { (key_state(state)) }
         (attempts(&letter.attempts, letter.attempts_left_out))
     };
     Ok(PageContent::new("Mailboxes", title, body))
@@ -81,7 +81,7 @@ fn key_and_expiry(mailbox: &Path, marks: &Marks) -> Markup {
     }
 }
 
-fn state_met(state: &Payload) -> Markup {
+fn key_state(state: &Payload) -> Markup {
     let (title, bytes) = ("State that it met", state.len() as u64);
     match state.shown() {
         Shown::Text(text) => content(title, &text, None, bytes),
@@ -153,7 +153,7 @@ fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {
                 @let is_block = attempt.why.trim_end().contains('\n');
                 p { strong { (sentence(if is_block { headline(&attempt.why) } else { &attempt.why })) } }
                 p.muted {
-                    (ago(attempt.ended)) " · " (word(attempt.how))
+                    (ago(attempt.ended)) " · " (variant_name(attempt.how))
                     " after " (human::millis(attempt.ended.saturating_sub(attempt.began)))
                     " · " (member_link(&attempt.worker)) " on " (attempt.node) ", incarnation " (attempt.incarnation)
                     " · life " (attempt.life) " · charged to " (attempt.payer)

@@ -10,7 +10,7 @@ use crate::web::action::PageAction;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PageTone, badge, bar, card, counted, figure, filter, member_link, node_link, number, paged, sentence,
-    sortable_table, word,
+    sortable_table, variant_name,
 };
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
@@ -19,7 +19,7 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
         let texts = row.labels.iter().map(ToString::to_string).chain([
             row.name.to_string(),
             row.address.clone(),
-            word(row.state),
+            variant_name(row.state),
         ]);
         texts.into_iter().any(|own| own.to_lowercase().contains(&text))
     };
@@ -100,7 +100,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 fn state(row: &NodeRow) -> Markup {
-    badge(PageTone::of_node(row.state), &word(row.state))
+    badge(PageTone::of_node(row.state), &variant_name(row.state))
 }
 
 fn labels(row: &NodeRow) -> Markup {

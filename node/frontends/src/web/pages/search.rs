@@ -7,7 +7,9 @@ use pando_protocol::view::Kind;
 use super::{PageContent, PageVisit, message};
 use crate::web::address::PageAddress;
 use crate::web::survey::StateSurvey;
-use crate::web::widgets::{PAGE_ROWS, PageTone, badge, excerpt, member_link, node_link, table, verdict_badge, word};
+use crate::web::widgets::{
+    PAGE_ROWS, PageTone, badge, excerpt, member_link, node_link, table, variant_name, verdict_badge,
+};
 
 /// A link, what kind of thing it leads to, and the state of that.
 type SearchHit = [Markup; 3];
@@ -99,7 +101,7 @@ fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
     let text = text.trim_end_matches('/');
     let nodes = survey.nodes().iter().filter(move |row| row.name.as_str().contains(text));
     let nodes = nodes.map(|row| {
-        [node_link(Some(&row.name)), html! { "node" }, badge(PageTone::of_node(row.state), &word(row.state))]
+        [node_link(Some(&row.name)), html! { "node" }, badge(PageTone::of_node(row.state), &variant_name(row.state))]
     });
     let mailboxes = survey.cluster.mail.keys().filter(move |path| survey.shows(path) && path.as_str().contains(text));
     let mailboxes = mailboxes

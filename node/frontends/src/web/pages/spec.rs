@@ -14,7 +14,8 @@ use super::{PageContent, PageVisit};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
-    PAGE_ROWS, PageTone, badge, card, counted, excerpt, member_link, output, sentence, shortened, table, when, word,
+    PAGE_ROWS, PageTone, badge, card, counted, excerpt, member_link, output, sentence, shortened, table, variant_name,
+    when,
 };
 
 /// A longer spec is cut.
@@ -59,7 +60,7 @@ fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejecti
         let of_pool = path.parent().filter(|_| path.index().is_some());
         let changed = values.remove(path).or_else(|| values.remove(&of_pool?)).unwrap_or_default();
         let change = html! { (keys.join(", ")) @for value in &changed { (changed_value(value)) } };
-        (path.to_string(), [html! { (path) }, html! { (word(what)) }, change])
+        (path.to_string(), [html! { (path) }, html! { (variant_name(what)) }, change])
     });
     let body = html! {
         (table([("Member", "name"), ("Is", ""), ("Keys", "text")], rows, "No member would change."))

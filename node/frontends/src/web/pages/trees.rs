@@ -12,7 +12,7 @@ use crate::web::problems::has_problem;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PAGE_ROWS, PageTone, badge, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since,
-    sortable_table, verdict_badge, word,
+    sortable_table, variant_name, verdict_badge,
 };
 
 pub const NO_TREES: &str = "There are no trees yet. Start one with `pando apply FILE`.";
@@ -36,7 +36,7 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     let usage = |row| live(row, visit).and_then(|live| live.usage);
     sorting::sort(address, &mut rows, |row, column| match column {
         "health" => SortKey::number(tone(row, visit) as u8),
-        "state" => SortKey::text(word(row.state)),
+        "state" => SortKey::text(variant_name(row.state)),
         "node" => SortKey::text(row.node.as_ref().map_or("", |node| node.as_str())),
         "up" => SortKey::Number(row.uptime_ms),
         "restarts" => SortKey::number(row.restarts),
@@ -95,7 +95,7 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
         }
     };
     let state = html! {
-        @if is_supervisor && row.state == State::Running { (readiness(row)) } @else { (word(row.state)) }
+        @if is_supervisor && row.state == State::Running { (readiness(row)) } @else { (variant_name(row.state)) }
         @if let Some(mailbox) = row.mailbox {
             " " a.chip href=(PageAddress::at("mailbox", path)) {
                 (number(mailbox.waiting)) " waiting" @if mailbox.dead > 0 { ", " (number(mailbox.dead)) " dead" }

@@ -11,7 +11,7 @@ use crate::human;
 
 /// What became of the lines of a file.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct SendTally {
     /// Messages that are new in the mailbox.
     pub accepted: u64,
     /// Messages that were known by their ids already.
@@ -28,7 +28,7 @@ pub struct Taken {
     pub took: Duration,
 }
 
-impl Taken {
+impl SendTally {
     /// The mailbox has these lines, of which so many are new and known.
     pub fn add(&mut self, first: u64, last: u64, accepted: u64, known: u64) {
         self.accepted += accepted;
@@ -130,51 +130,51 @@ mod tests {
 
     use super::*;
 
-    fn explained(taken: &Taken, skipped: u64) -> String {
-        let failure = taken.explain(Failure::failed(anyhow!("it is full")), &"/shop/orders".parse().unwrap(), skipped);
+    fn explained(tally: &SendTally, skipped: u64) -> String {
+        let failure = tally.explain(Failure::failed(anyhow!("it is full")), &"/shop/orders".parse().unwrap(), skipped);
         format!("{:#}", failure.error.unwrap())
     }
 
     #[test]
     fn lines_that_follow_one_another_are_one_range_in_whatever_order_they_are_answered() {
-        let mut taken = Taken::default();
+        let mut tally = SendTally::default();
         for (first, last) in [(11, 20), (1, 10), (31, 40), (21, 30)] {
-            taken.add(first, last, 10, 0);
+            tally.add(first, last, 10, 0);
         }
-        assert_eq!((taken.lines.as_slice(), taken.accepted), ([(1, 40)].as_slice(), 40));
+        assert_eq!((tally.lines.as_slice(), tally.accepted), ([(1, 40)].as_slice(), 40));
         assert_eq!(
-            explained(&taken, 0),
+            explained(&tally, 0),
             "the mailbox of /shop/orders has lines 1 to 40; continue with --skip 40: it is full"
         );
     }
 
     #[test]
     fn a_gap_and_an_unknown_outcome_are_said() {
-        let mut taken = Taken::default();
-        assert_eq!(explained(&taken, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
-        assert_eq!(explained(&taken, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
-        taken.add(8, 10, 3, 0);
-        assert!(explained(&taken, 7).contains("continue with --skip 10"));
-        taken.add_unsure(11, 12);
+        let mut tally = SendTally::default();
+        assert_eq!(explained(&tally, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
+        assert_eq!(explained(&tally, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
+        tally.add(8, 10, 3, 0);
+        assert!(explained(&tally, 7).contains("continue with --skip 10"));
+        tally.add_unsure(11, 12);
         assert!(
-            explained(&taken, 7).contains("lines 11 to 12 may or may not be in it; send them again if"),
+            explained(&tally, 7).contains("lines 11 to 12 may or may not be in it; send them again if"),
             "{}",
-            explained(&taken, 7)
+            explained(&tally, 7)
         );
-        taken.add(20, 20, 1, 0);
+        tally.add(20, 20, 1, 0);
         assert!(
-            explained(&taken, 7).starts_with("the mailbox of /shop/orders has lines 8 to 10, 20;"),
+            explained(&tally, 7).starts_with("the mailbox of /shop/orders has lines 8 to 10, 20;"),
             "{}",
-            explained(&taken, 7)
+            explained(&tally, 7)
         );
     }
 
     #[test]
     fn what_was_sent_is_told_with_its_rate() {
-        let mut taken = Taken { took: Duration::from_millis(500), ..Taken::default() };
-        taken.add(1, 1_000, 990, 10);
+        let mut tally = SendTally { took: Duration::from_millis(500), ..SendTally::default() };
+        tally.add(1, 1_000, 990, 10);
         assert_eq!(
-            taken.describe(&"/shop/orders".parse().unwrap()),
+            tally.describe(&"/shop/orders".parse().unwrap()),
             "990 messages sent to /shop/orders in 500 ms (2000/s); 10 more were known already, and were not sent again\n"
         );
     }

@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::model::EVENTS_KEPT;
-use super::news::{News, Polled, Watched};
 use super::operation::KeyOperation;
+use super::updates::{Polled, Update, Watched};
 use crate::commands::logs::{self, LogLayout};
 use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};
@@ -42,7 +42,7 @@ pub async fn run(
     scope: Scope,
     watched: watch::Receiver<Watched>,
     operations: mpsc::Receiver<KeyOperation>,
-    news: mpsc::Sender<News>,
+    updates: mpsc::Sender<Update>,
 ) -> Result<(), Failure> {
     let (happened, happens) = watch::channel(0);
     let Scope { root, freshness } = &scope;
@@ -52,12 +52,12 @@ pub async fn run(
     let endpoint = || connection.endpoint().to_owned();
     tokio::select! {
         biased;
-        () = act(connection, operations, &news) => Ok(()),
-        () = watch_over(connection, scope.freshness, watched, &news) => Ok(()),
-        () = listen(connection, root.as_ref(), &happened, &news) => Ok(()),
-        over = poll(tree, &endpoint, News::Tree, happens.clone(), &news) => over,
-        over = poll(nodes, &endpoint, News::Nodes, happens.clone(), &news) => over,
-        over = poll(mailboxes, &endpoint, News::Mailboxes, happens, &news) => over,
+        () = act(connection, operations, &updates) => Ok(()),
+        () = follow_watched(connection, scope.freshness, watched, &updates) => Ok(()),
+        () = listen(connection, root.as_ref(), &happened, &updates) => Ok(()),
+        over = poll(tree, &endpoint, Update::Tree, happens.clone(), &updates) => over,
+        over = poll(nodes, &endpoint, Update::Nodes, happens.clone(), &updates) => over,
+        over = poll(mailboxes, &endpoint, Update::Mailboxes, happens, &updates) => over,
     }
 }
 
@@ -65,9 +65,9 @@ pub async fn run(
 async fn poll<T>(
     ask: impl AsyncFn() -> Result<Read<Vec<T>>, Failure>,
     endpoint: &impl Fn() -> String,
-    kind: fn(Polled<T>) -> News,
+    kind: fn(Polled<T>) -> Update,
     mut happens: watch::Receiver<u64>,
-    news: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<Update>,
 ) -> Result<(), Failure> {
     let mut was_answered = false;
     loop {
@@ -75,12 +75,12 @@ async fn poll<T>(
         happens.mark_unchanged();
         let result = match ask().await {
             Ok(read) => Ok(read),
-            Err(failure) if failure.code == Some(Code::Unreached) || was_answered => Err(words(failure)),
+            Err(failure) if failure.code == Some(Code::Unreached) || was_answered => Err(error_text(failure)),
             Err(failure) => return Err(failure),
         };
         was_answered |= result.is_ok();
         let answer = Polled { asked, endpoint: endpoint(), result };
-        if news.send(kind(answer)).await.is_err() {
+        if updates.send(kind(answer)).await.is_err() {
             return Ok(());
         }
         let took = asked.elapsed();
@@ -95,7 +95,7 @@ async fn listen(
     connection: &Connection,
     root: Option<&Path>,
     happened: &watch::Sender<u64>,
-    news: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<Update>,
 ) {
     // The last ones that concern it may be older than many that do not.
     let last = root.is_none().then_some(EVENTS_KEPT as u32);
@@ -106,7 +106,7 @@ async fn listen(
                 let Item::Event(row) = item else { continue };
                 happened.send_replace(row.number);
                 let concerns = root.zip(row.path.as_ref()).is_none_or(|(root, path)| path.is_within(root));
-                if concerns && news.send(News::Event(row)).await.is_err() {
+                if concerns && updates.send(Update::Event(row)).await.is_err() {
                     return;
                 }
             }
@@ -116,19 +116,19 @@ async fn listen(
 }
 
 /// Asks for what is open, and for nothing else any more once something else is.
-async fn watch_over(
+async fn follow_watched(
     connection: &Connection,
     freshness: Freshness,
     mut watched: watch::Receiver<Watched>,
-    news: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<Update>,
 ) {
     loop {
         let now = watched.borrow_and_update().clone();
         let asks = async {
             match now {
                 Watched::Nothing => std::future::pending().await,
-                Watched::Explain(path) => explain(connection, path, freshness, news).await,
-                Watched::Logs(path) => follow(connection, path, news).await,
+                Watched::Explain(path) => explain(connection, path, freshness, updates).await,
+                Watched::Logs(path) => follow(connection, path, updates).await,
             }
         };
         tokio::select! {
@@ -139,12 +139,12 @@ async fn watch_over(
     }
 }
 
-async fn explain(connection: &Connection, path: Path, freshness: Freshness, news: &mpsc::Sender<News>) {
+async fn explain(connection: &Connection, path: Path, freshness: Freshness, updates: &mpsc::Sender<Update>) {
     loop {
         let asked = Instant::now();
         let result = connection.explain(path.clone(), freshness).await;
-        let result = result.map(|read| Box::new(read.value)).map_err(words);
-        if news.send(News::Explained(path.clone(), result)).await.is_err() {
+        let result = result.map(|read| Box::new(read.value)).map_err(error_text);
+        if updates.send(Update::Explained(path.clone(), result)).await.is_err() {
             return;
         }
         sleep(asked.elapsed().max(LONGEST_PAUSE)).await;
@@ -152,7 +152,7 @@ async fn explain(connection: &Connection, path: Path, freshness: Freshness, news
 }
 
 /// Passes on what a member writes. A broken stream resumes after its last line.
-async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) {
+async fn follow(connection: &Connection, path: Path, updates: &mpsc::Sender<Update>) {
     let (mut progress, mut again) = (logs::progress(path.clone(), Some(TAIL), true, None), false);
     loop {
         let call = progress.request(std::mem::replace(&mut again, true)).into();
@@ -162,22 +162,22 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
                 match items.next().await {
                     Ok(Some(item)) => progress.receive(item, &mut new),
                     Ok(None) => break "the node closed the stream; trying another node".into(),
-                    Err(error) => break words(error.into()),
+                    Err(error) => break error_text(error.into()),
                 }
                 for item in new {
                     let shown = match item {
-                        Item::Log(line) => News::Log(path.clone(), LogLayout::default().text(&line)),
-                        Item::Note(note) => News::LogRemark(path.clone(), note),
+                        Item::Log(line) => Update::Log(path.clone(), LogLayout::default().text(&line)),
+                        Item::Note(note) => Update::LogRemark(path.clone(), note),
                         Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
                     };
-                    if news.send(shown).await.is_err() {
+                    if updates.send(shown).await.is_err() {
                         return;
                     }
                 }
             },
-            Err(error) => words(error.into()),
+            Err(error) => error_text(error.into()),
         };
-        if news.send(News::LogRemark(path.clone(), why)).await.is_err() {
+        if updates.send(Update::LogRemark(path.clone(), why)).await.is_err() {
             return;
         }
         sleep(RETRY_PAUSE).await;
@@ -185,17 +185,17 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
 }
 
 /// Does what the operator asks for, one after the other.
-async fn act(connection: &Connection, mut operations: mpsc::Receiver<KeyOperation>, news: &mpsc::Sender<News>) {
+async fn act(connection: &Connection, mut operations: mpsc::Receiver<KeyOperation>, updates: &mpsc::Sender<Update>) {
     while let Some(operation) = operations.recv().await {
         let result = connection.change_silently(operation.change()).await;
-        let result = result.map(|changed| changed.differences.len()).map_err(words);
-        if news.send(News::Done(operation, result)).await.is_err() {
+        let result = result.map(|changed| changed.differences.len()).map_err(error_text);
+        if updates.send(Update::Done(operation, result)).await.is_err() {
             return;
         }
     }
 }
 
-fn words(failure: Failure) -> String {
+fn error_text(failure: Failure) -> String {
     failure.error.map_or_else(|| "it failed".into(), |error| format!("{error:#}"))
 }
 
@@ -209,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    fn nobody() -> Read<Vec<NodeRow>> {
+    fn no_nodes() -> Read<Vec<NodeRow>> {
         let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
         Read { value: Vec::new(), view }
     }
@@ -222,10 +222,10 @@ mod tests {
             assert_eq!(open.replace(1), 0, "one question of a kind at a time");
             sleep(answers_after).await;
             open.set(0);
-            Ok(nobody())
+            Ok(no_nodes())
         };
         let (happened, happens) = watch::channel(0);
-        let (news, mut heard) = mpsc::channel(1);
+        let (updates, mut received) = mpsc::channel(1);
         let endpoint = String::new;
         let storm = async {
             for number in 1.. {
@@ -234,8 +234,8 @@ mod tests {
             }
         };
         let over = tokio::select! {
-            over = poll(ask, &endpoint, News::Nodes, happens, &news) => Some(over),
-            () = async { while heard.recv().await.is_some() {} } => None,
+            over = poll(ask, &endpoint, Update::Nodes, happens, &updates) => Some(over),
+            () = async { while received.recv().await.is_some() {} } => None,
             () = storm => None,
             () = sleep(Duration::from_secs(60)) => None,
         };
@@ -262,29 +262,29 @@ mod tests {
             turns.set(turns.get() + 1);
             match turns.get() {
                 1 | 4 => Err(Failure::unreached(anyhow!("silence"))),
-                2 => Ok(nobody()),
+                2 => Ok(no_nodes()),
                 _ => Err(Failure::refused(anyhow!("no such path"))),
             }
         };
         let (_happened, happens) = watch::channel(0);
-        let (news, mut heard) = mpsc::channel(1);
+        let (updates, mut received) = mpsc::channel(1);
         let endpoint = || "10.0.0.1:7400".to_owned();
         let mut result = Vec::new();
-        let hears = async {
+        let collect = async {
             while result.len() < 4 {
-                let Some(News::Nodes(answer)) = heard.recv().await else { break };
+                let Some(Update::Nodes(answer)) = received.recv().await else { break };
                 result.push(answer.result.err());
             }
         };
         tokio::select! {
-            _ = poll(ask, &endpoint, News::Nodes, happens.clone(), &news) => {}
-            () = hears => {}
+            _ = poll(ask, &endpoint, Update::Nodes, happens.clone(), &updates) => {}
+            () = collect => {}
         }
-        let said = |text: &str| Some(text.to_owned());
-        assert_eq!(result, [said("silence"), None, said("no such path"), said("silence")]);
+        let error = |text: &str| Some(text.to_owned());
+        assert_eq!(result, [error("silence"), None, error("no such path"), error("silence")]);
 
         let refuses = async || Err::<Read<Vec<NodeRow>>, _>(Failure::refused(anyhow!("no such path")));
-        let failure = poll(refuses, &endpoint, News::Nodes, happens, &news).await.unwrap_err();
+        let failure = poll(refuses, &endpoint, Update::Nodes, happens, &updates).await.unwrap_err();
         assert_eq!(failure.code, Some(Code::Refused));
     }
 }

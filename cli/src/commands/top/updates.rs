@@ -21,7 +21,7 @@ pub struct Polled<T> {
 
 /// An update from the cluster.
 #[derive(Debug)]
-pub enum News {
+pub enum Update {
     /// The rows of the trees.
     Tree(Polled<TreeRow>),
     /// The mailboxes.
