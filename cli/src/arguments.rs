@@ -68,9 +68,6 @@ enum TopLevelSubcommand {
 
 impl CommandLine {
     /// Does what was asked.
-    ///
-    /// # Errors
-    /// It could not be done; the failure holds the exit code.
     pub async fn run(self) -> Result<(), Failure> {
         let Self { target, subcommand } = self;
         match subcommand {

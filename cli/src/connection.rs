@@ -64,9 +64,6 @@ impl Reading {
     }
 
     /// To be called when the data is out: says how old it is where nobody confirmed it, and ends the command with 3 then.
-    ///
-    /// # Errors
-    /// The view is not confirmed, and such a view was not asked for.
     pub fn judge(self, view: &ViewAge) -> Result<(), Failure> {
         if view.confirmed {
             return Ok(());
@@ -106,9 +103,6 @@ pub struct Connection {
 }
 
 /// Opens a connection to the named cluster for the length of `work`, and closes it in an orderly way.
-///
-/// # Errors
-/// No cluster is named, its identity cannot be used, or `work` fails.
 pub async fn with<T>(target: &Target, work: impl AsyncFnOnce(&Connection) -> Result<T, Failure>) -> Result<T, Failure> {
     let connection = Connection::open(target)?;
     let result = work(&connection).await;
@@ -118,17 +112,11 @@ pub async fn with<T>(target: &Target, work: impl AsyncFnOnce(&Connection) -> Res
 
 impl Connection {
     /// The client for the cluster that flags, environment and context file name.
-    ///
-    /// # Errors
-    /// None is named, or its identity cannot be used.
     pub fn open(target: &Target) -> Result<Self, Failure> {
         Self::to(&context::resolve(target, &Environment::of_process())?)
     }
 
     /// The client for this cluster.
-    ///
-    /// # Errors
-    /// Its identity cannot be used.
     pub fn to(context: &context::Context) -> Result<Self, Failure> {
         let identity = Identity::load(&context.identity).map_err(|error| {
             let folder = context.identity.display();
@@ -143,9 +131,6 @@ impl Connection {
     }
 
     /// Connects now, so that calls which begin together share the connection.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached.
     pub async fn connect(&self) -> Result<(), Failure> {
         Ok(self.client.connect().await?)
     }
@@ -161,18 +146,12 @@ impl Connection {
     }
 
     /// The rows of all trees, or of what lies at and below a path.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn tree(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
         self.read(Query::Tree(at), freshness, |found| if let Found::Tree(rows) = found { Some(rows) } else { None })
             .await
     }
 
     /// The same as [`Self::tree`], with the memory and CPU of each child if the cluster is new enough.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn usage(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
         let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
         match self.read(Query::Usage(at.clone()), freshness, take).await {
@@ -184,9 +163,6 @@ impl Connection {
     }
 
     /// The first row of each tree.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn roots(&self, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
         let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
         match self.read(Query::Roots, freshness, take).await {
@@ -201,9 +177,6 @@ impl Connection {
     }
 
     /// The troubles that the answering voter knows of. An older node knows of none.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
         let take = |found| if let Found::Troubles(troubles) = found { Some(troubles) } else { None };
         match self.read(Query::Troubles, Freshness::Stale, take).await {
@@ -213,62 +186,41 @@ impl Connection {
     }
 
     /// The jobs at and below a path, or all.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn jobs(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<JobRow>>, Failure> {
         let take = |found| if let Found::Jobs(rows) = found { Some(rows) } else { None };
         self.read(Query::Jobs(at), freshness, take).await
     }
 
     /// The kept specs of a tree.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn specs(&self, tree: TreeName) -> Result<Read<Vec<SpecRow>>, Failure> {
         let take = |found| if let Found::Specs(rows) = found { Some(rows) } else { None };
         self.read(Query::Specs(tree), Freshness::Linearizable, take).await
     }
 
     /// Why a member is as it is.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn explain(&self, path: Path, freshness: Freshness) -> Result<Read<Explanation>, Failure> {
         let take = |found| if let Found::Explanation(explanation) = found { Some(*explanation) } else { None };
         self.read(Query::Explain(path), freshness, take).await
     }
 
     /// How the runs of a member ended.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn history(&self, path: Path, freshness: Freshness) -> Result<Read<Vec<HistoryRow>>, Failure> {
         let take = |found| if let Found::History(rows) = found { Some(rows) } else { None };
         self.read(Query::History(path), freshness, take).await
     }
 
     /// Where the processes at and below a path run and listen.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn instances(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<InstanceRow>>, Failure> {
         let take = |found| if let Found::Instances(rows) = found { Some(rows) } else { None };
         self.read(Query::Where(at), freshness, take).await
     }
 
     /// The nodes.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn nodes(&self, freshness: Freshness) -> Result<Read<Vec<NodeRow>>, Failure> {
         self.read(Query::Nodes, freshness, |found| if let Found::Nodes(rows) = found { Some(rows) } else { None }).await
     }
 
     /// The voters and the leader.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn cluster(&self, freshness: Freshness) -> Result<Read<ClusterRow>, Failure> {
         self.read(Query::Cluster, freshness, |found| if let Found::Cluster(row) = found { Some(row) } else { None })
             .await
@@ -281,18 +233,12 @@ impl Connection {
     }
 
     /// Voters and learners.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn members(&self, freshness: Freshness) -> Result<Read<Vec<MemberRow>>, Failure> {
         self.read(Query::Members, freshness, |found| if let Found::Members(rows) = found { Some(rows) } else { None })
             .await
     }
 
     /// The tokens.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn tokens(&self, freshness: Freshness) -> Result<Read<Vec<TokenRow>>, Failure> {
         let take = |found| if let Found::Tokens(rows) = found { Some(rows) } else { None };
         match self.read(Query::AllTokens, freshness, take).await {
@@ -302,35 +248,23 @@ impl Connection {
     }
 
     /// What applying a spec would do.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn diff(&self, spec: TreeSpec, freshness: Freshness) -> Result<Read<Vec<Difference>>, Failure> {
         let take = |found| if let Found::Differences(rows) = found { Some(rows) } else { None };
         self.read(Query::Diff(spec), freshness, take).await
     }
 
     /// Whether a member is settled.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn settled(&self, path: Path) -> Result<Read<Settled>, Failure> {
         let take = |found| if let Found::Settled(settled) = found { Some(settled) } else { None };
         self.read(Query::Settled(path), Freshness::Linearizable, take).await
     }
 
     /// Changes something. A retry applies once.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn change(&self, change: Change) -> Result<Changed, Failure> {
         self.change_within(change, LONGEST_CALL).await
     }
 
     /// The same within `limit`. Without progress, it ends after [`CALL_LIMIT`]. A line of progress says what takes so long.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn change_within(&self, change: Change, limit: Duration) -> Result<Changed, Failure> {
         let (limit, at_most) = (limit.clamp(SHORTEST_CALL, CALL_LIMIT), limit.min(LONGEST_CALL));
         let begun = Instant::now();
@@ -354,9 +288,6 @@ impl Connection {
     }
 
     /// As [`Self::change`], without a line of progress: for whoever draws the whole screen.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn change_silently(&self, change: Change) -> Result<Changed, Failure> {
         match self.client.change_patiently(change, CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Changed(changed) => Ok(changed),
@@ -365,18 +296,12 @@ impl Connection {
     }
 
     /// Changes something, and keeps trying for the whole `limit`.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn change_patiently(&self, change: Change, limit: Duration) -> Result<(), Failure> {
         self.client.change(change, limit).await?;
         Ok(())
     }
 
     /// The build that is installed on a node's machine. With `restart`, the node switches to it.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or that build could not run the node.
     pub async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Result<Build, Failure> {
         match self.client.call(Call::Upgrade { node, restart, force }, CALL_LIMIT).await? {
             Reply::Installed(build) => Ok(build),
@@ -385,17 +310,11 @@ impl Connection {
     }
 
     /// Sends a signal to the process that runs at a path.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn kill(&self, path: Path, signal: Signal) -> Result<Killed, Failure> {
         self.signal(Call::Kill { path, signal }).await
     }
 
     /// Sends a child its reload signal.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn reload(&self, path: Path) -> Result<Killed, Failure> {
         self.signal(Call::Reload(path)).await
     }
@@ -408,9 +327,6 @@ impl Connection {
     }
 
     /// Feeds the input of a task, or takes its output.
-    ///
-    /// # Errors
-    /// The cluster or the node of the task cannot be reached.
     pub async fn task_stream(&self, call: TaskCall) -> Result<TaskReply, Failure> {
         match self.client.call_patiently(Call::Task(call), CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Task(reply) => Ok(reply),
@@ -419,9 +335,6 @@ impl Connection {
     }
 
     /// Moves leadership, and gives the new leader.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn transfer(&self, to: Option<NodeName>) -> Result<NodeName, Failure> {
         match self.client.call(Call::Transfer { to }, CALL_LIMIT).await? {
             Reply::Transferred { leader } => Ok(leader),
@@ -430,9 +343,6 @@ impl Connection {
     }
 
     /// Changes who takes part in Raft. What is so already is done.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Failure> {
         match self.client.call_patiently(Call::Members(change), CALL_LIMIT, LONGEST_CALL).await? {
             Reply::MembersChanged(changed) => Ok(changed),
@@ -441,9 +351,6 @@ impl Connection {
     }
 
     /// Begins a stream of events or log lines. The error is the client's own, as those who follow act on it.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn stream(&self, call: Call) -> Result<Items, ClientError> {
         self.client.stream(call).await
     }

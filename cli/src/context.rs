@@ -77,9 +77,6 @@ impl Environment {
     }
 
     /// The path of the context file.
-    ///
-    /// # Errors
-    /// No variable says where it is.
     pub fn context_file(&self) -> Result<PathBuf, Failure> {
         let folder = match (&self.pando_home, &self.config_home) {
             (Some(pando), _) => {
@@ -92,9 +89,6 @@ impl Environment {
     }
 
     /// The folder in which `pando dev` keeps a cluster when it is not told where.
-    ///
-    /// # Errors
-    /// No variable says where it is.
     pub fn dev_folder(&self) -> Result<PathBuf, Failure> {
         match &self.state_home {
             Some(state) => Ok(Path::new(state).join("pando/dev")),
@@ -137,9 +131,6 @@ pub struct Contexts {
 
 impl Contexts {
     /// Reads the file; one that is missing holds none.
-    ///
-    /// # Errors
-    /// It cannot be read, or it is damaged.
     pub fn read(file: &Path) -> Result<Self, Failure> {
         let text = match fs::read_to_string(file) {
             Ok(text) => text,
@@ -160,9 +151,6 @@ impl Contexts {
     }
 
     /// Adds `context` under `name`, and makes it the current one; the file is replaced as a whole.
-    ///
-    /// # Errors
-    /// The file is damaged, or cannot be written.
     pub fn remember(file: &Path, name: &str, context: Context) -> Result<(), Failure> {
         let mut contexts = Self::read(file)?;
         contexts.contexts.insert(name.into(), context);
@@ -183,9 +171,6 @@ impl Contexts {
 }
 
 /// Writes a file aside and renames it over `file`, so that a reader sees the old text or the new one. Makes its folder.
-///
-/// # Errors
-/// The folder or the file cannot be written.
 pub fn replace_file(file: &Path, text: &str) -> anyhow::Result<()> {
     let Some(folder) = file.parent() else { bail!("{} names no file", file.display()) };
     fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
@@ -196,8 +181,7 @@ pub fn replace_file(file: &Path, text: &str) -> anyhow::Result<()> {
 
 /// The cluster that the flags, the environment and the context file name together.
 ///
-/// # Errors
-/// They name none (exit code 3, with what to do), a context that does not exist, or the file is damaged.
+/// Fails with exit code 3 if no cluster is named.
 pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Failure> {
     let flag_context = flags.context.as_deref().map(|name| named_in_file(name, environment)).transpose()?;
     let from_flags = |value: fn(&Context) -> &[String]| flag_context.as_ref().map(|context| value(context).to_vec());

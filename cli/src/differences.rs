@@ -8,9 +8,6 @@ use crate::exit::Failure;
 use crate::output::{self, Style};
 
 /// Changes something and shows what that did; `same` where it was so already.
-///
-/// # Errors
-/// The cluster refuses it or cannot be reached.
 pub async fn make(target: &Target, change: Change, same: &str) -> Result<(), Failure> {
     let changed = with(target, async |connection| connection.change(change).await).await?;
     output::emit(&render(&changed.differences, same, output::wants_colour()))

@@ -33,8 +33,7 @@ enum StreamEnd {
 /// Prints the text that `take` makes of each item. That text must be safe for a terminal. With `follow`, a stream that
 /// ends or breaks is opened again. `call` makes each request, and its argument says whether a stream has broken before.
 ///
-/// # Errors
-/// The cluster refuses, cannot be reached (with `follow`: for 30 s), or `take` fails.
+/// With `follow`, it gives up if the cluster cannot be reached for 30 s.
 pub async fn run(
     connection: &Connection,
     follow: bool,

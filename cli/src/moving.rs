@@ -22,9 +22,6 @@ pub fn render(moves: &[Move]) -> String {
 }
 
 /// Makes the moves, and returns how many were made. The cluster itself lets the workers of a pool take turns.
-///
-/// # Errors
-/// The cluster cannot be reached or refuses, or a child does not get ready within `limit`.
 pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
     let mut count = 0;
     for together in moves.chunk_by(|one, other| unit(&one.path) == unit(&other.path)) {

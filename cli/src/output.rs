@@ -26,51 +26,33 @@ pub enum OutputFormat {
 }
 
 /// Writes text to standard output without control characters, and flushes.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit(text: &str) -> Result<(), Failure> {
     emit_unfiltered(safe_text::lines(text, wants_colour()).as_bytes())
 }
 
 /// Writes a payload to standard output. A file or a pipe gets the exact bytes, and a terminal gets safe text.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit_bytes(bytes: &[u8]) -> Result<(), Failure> {
     if io::stdout().is_terminal() { emit(&String::from_utf8_lossy(bytes)) } else { emit_unfiltered(bytes) }
 }
 
 /// Writes bytes that the caller has made safe, and flushes.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit_unfiltered(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(Failure::from_output)
 }
 
 /// Writes one value as readable JSON.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit_json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(Failure::failed)?;
     emit_unfiltered((escape_controls(text) + "\n").as_bytes())
 }
 
 /// Writes one value as JSON in one line, for streams.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit_json_line(value: &impl Serialize) -> Result<(), Failure> {
     emit(&json_line(value)?)
 }
 
 /// One value as a line of JSON.
-///
-/// # Errors
-/// The value has no form in JSON.
 pub fn json_line(value: &impl Serialize) -> Result<String, Failure> {
     Ok(escape_controls(serde_json::to_string(value).map_err(Failure::failed)?) + "\n")
 }

@@ -36,9 +36,6 @@ pub struct Receipt {
 }
 
 /// Connects to the node of this child. The result is `None` outside a child, or if the user has named a cluster.
-///
-/// # Errors
-/// The node cannot be reached.
 pub async fn own_node(target: &Target) -> Result<Option<NodeClient>, Failure> {
     let environment = Environment::of_process();
     if environment.node_socket.is_none() || is_cluster_named(target, &environment) {
@@ -48,9 +45,6 @@ pub async fn own_node(target: &Target) -> Result<Option<NodeClient>, Failure> {
 }
 
 /// Runs `work` with the sender that the flags and the environment choose.
-///
-/// # Errors
-/// No cluster is known, or `work` fails.
 pub async fn with_sender<T>(
     target: &Target,
     work: impl AsyncFnOnce(Sender<'_>) -> Result<T, Failure>,
@@ -63,9 +57,6 @@ pub async fn with_sender<T>(
 
 impl Sender<'_> {
     /// Sends messages now or later. All of them are accepted, or none.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn send(self, to: &Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Result<Receipt, Failure> {
         Ok(match self {
             Self::Cluster(connection) => {
@@ -76,9 +67,6 @@ impl Sender<'_> {
     }
 
     /// Works like [`Self::send`], for a single message.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn send_one(self, to: &Path, message: NewMessage, when: Option<SendTime>) -> Result<Receipt, Failure> {
         match self {
             Self::Cluster(connection) => {

@@ -34,9 +34,6 @@ pub struct SpecInput {
 
 impl SpecInput {
     /// Reads the spec and prints its warnings.
-    ///
-    /// # Errors
-    /// It cannot be read or has mistakes; the message names the place of each.
     pub fn read(&self) -> Result<SpecSources, Failure> {
         let mut options = ReadOptions::default();
         options.name.clone_from(&self.name);
@@ -58,9 +55,6 @@ impl SpecInput {
 }
 
 /// Leaves out the empty folders of small entries if the cluster cannot take them, so that such a spec still applies.
-///
-/// # Errors
-/// The cluster cannot be reached.
 pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
     if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
         sources.leave_out_empty_folders();
@@ -71,8 +65,7 @@ pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) ->
 
 /// Gives the pools of a spec the sizes that they have in the cluster.
 ///
-/// # Errors
-/// The cluster cannot be reached, or is too old to show its spec.
+/// Fails if the cluster is too old to show its spec.
 pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec) -> Result<(), Failure> {
     match connection.spec(spec.name.clone(), None, false).await {
         Err(failure) if matches!(failure.rejection(), Some(Rejection::NoSuchTree(_))) => {}

@@ -83,9 +83,6 @@ pub struct Picture {
 
 impl Picture {
     /// Draws `text`, cut to the terminal.
-    ///
-    /// # Errors
-    /// Standard output cannot be written.
     pub fn draw(&mut self, text: &str) -> Result<(), Failure> {
         let Some((rows, columns)) = size() else { return output::emit(text) };
         let back = if self.lines > 0 { format!("\x1b[{}A\r", self.lines) } else { String::new() };

@@ -32,9 +32,6 @@ impl LeftoverFlags {
 }
 
 /// Reads the name of a tree; the path of its root is one too.
-///
-/// # Errors
-/// It is none.
 pub fn tree_name(text: &str) -> Result<TreeName, String> {
     let root = path(text)?;
     if root.depth() == 1 {
@@ -49,9 +46,6 @@ pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Reads a number from 0 on; `what` is what is counted.
-///
-/// # Errors
-/// It is none, or too large for `T`; the error says what was expected.
 pub fn number<T: std::str::FromStr>(text: &str, what: &str) -> Result<T, String> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let expected = || format!("expected {what}, a whole number such as 20");

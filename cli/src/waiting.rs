@@ -39,8 +39,7 @@ pub enum WaitProgress<T> {
 
 /// Looks until it is so, at least once and for at most `limit` from `started` on; `what` completes *waiting for*. A cluster that cannot be reached for a while is asked again.
 ///
-/// # Errors
-/// The limit passed (1, or 3 where no leader ever answered; with what was last seen), or a look failed for good.
+/// At the limit it fails with exit code 1, or with 3 if no leader ever answered. The error says what was last seen.
 pub async fn until<T>(
     what: &str,
     started: Instant,
@@ -83,8 +82,7 @@ pub async fn until<T>(
 
 /// Waits until everything at and below `path` that should run is ready, and stays so for a moment.
 ///
-/// # Errors
-/// The tree failed, with its causes; the limit passed; or there is no such path.
+/// Fails if the tree fails, the limit passes or the path does not exist.
 pub async fn until_whole(
     connection: &Connection,
     path: &Path,
@@ -97,8 +95,8 @@ pub async fn until_whole(
 
 /// Waits until a tree is whole with the spec that it has just got. See [`DeployWatch::new`] for the last two arguments.
 ///
-/// # Errors
-/// As [`until_whole`]. Also if the spec is replaced or reverted, or if a child has failed and is not restarted.
+/// Fails like [`until_whole`]. It also fails if the spec is replaced or reverted, or if a child has failed and is not
+/// restarted.
 pub async fn until_deployed(
     connection: &Connection,
     root: &Path,

@@ -35,8 +35,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 
 /// Fills in this node's card from its flags and its data folder. Call it before the node dials or accepts.
 ///
-/// # Errors
-/// Another cluster has superseded the cluster of this folder.
+/// Fails if another cluster has superseded the cluster of this folder.
 #[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {

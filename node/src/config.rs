@@ -294,9 +294,6 @@ pub enum ConfigError {
 
 impl Arguments {
     /// Checks everything that one flag alone cannot say.
-    ///
-    /// # Errors
-    /// [`ConfigError`], the first that is found.
     pub fn check(self) -> Result<Config, ConfigError> {
         let Self {
             name,

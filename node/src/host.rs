@@ -30,8 +30,7 @@ pub trait Host: Send + Sync {
     /// under its sessions. Returns the lock, the mark for the processes of children, and the scope of that proof.
     /// This blocks the calling thread.
     ///
-    /// # Errors
-    /// Another process has the folder, or a process of an earlier run does not die.
+    /// Fails if another process has the folder, or if a process of an earlier run does not die.
     fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)>;
 
     /// Prepares the cgroups for children.
@@ -44,9 +43,6 @@ pub trait Host: Send + Sync {
     fn machine(&self) -> Arc<dyn Machine>;
 
     /// The name of each signal that asks the node to shut down.
-    ///
-    /// # Errors
-    /// The system refuses a signal handler.
     fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>>;
 
     /// Tells a voter that nothing is left of these sessions, in place of a guard that was lost.
@@ -111,9 +107,6 @@ impl Host for Linux {
 }
 
 /// Tells a voter that everything which ran under a session is gone. Blocking, without a runtime: the guard calls it too.
-///
-/// # Errors
-/// What kept the reply from coming.
 #[expect(clippy::disallowed_methods, reason = "after all children are gone")]
 pub fn report_death(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
     let identity = Identity::load(context.identity).map_err(io::Error::other)?;

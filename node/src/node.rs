@@ -53,8 +53,7 @@ type SessionService = (Control, LeaseTaskHandle);
 
 /// Runs a node until it is asked to shut down, or cannot continue.
 ///
-/// # Errors
-/// Why it cannot continue, and what to do. The process must then exit, and the guard kills the remaining children.
+/// After an error the process must exit, and the guard then kills the remaining children.
 pub async fn run(config: Config) -> Result<AfterShutdown> {
     StartedNode::start(config, Arc::new(Linux)).await?.run().await
 }
@@ -71,9 +70,6 @@ pub struct StartedNode {
 
 impl StartedNode {
     /// Starts all parts of a node.
-    ///
-    /// # Errors
-    /// If the identity, the data folder or an address cannot be used, or if the guard does not start.
     pub fn start(config: Config, host: Arc<dyn Host>) -> BoxFuture<'static, Result<Self>> {
         Self::start_parts(config, host).boxed()
     }

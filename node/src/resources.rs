@@ -76,9 +76,6 @@ pub struct Resources {
 
 impl Resources {
     /// Takes over the data folder and opens the QUIC endpoint. Adds the tasks that keep the resources current.
-    ///
-    /// # Errors
-    /// If the identity, the data folder or the address cannot be used.
     pub async fn open(config: Config, host: Arc<dyn Host>, tasks: &mut JoinSet<()>) -> Result<(Self, FolderClaim)> {
         let (files, identity) = own_identity(&config)?;
         let disk = Disk::new(&config.data);

@@ -53,9 +53,6 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Opens what the node kept and starts Raft on it.
-    ///
-    /// # Errors
-    /// Damage on disk, with the place; another process with the folder open; a configuration that Raft refuses.
     pub async fn start(resources: &Resources) -> Result<Self> {
         let Resources { config, folder, disk, credentials, peers, directory, memory, troubles, stop, .. } = resources;
         let rules = Rules { known: config.rules, ..RULES };
@@ -168,8 +165,7 @@ pub struct VoterStorage {
 impl VoterStorage {
     /// Opens snapshot and log, and checks that they fit together. Also returns the state machine, for Raft.
     ///
-    /// # Errors
-    /// If a file is damaged or needs newer rules.
+    /// Fails if a file is damaged or needs newer rules.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(config: &Config, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
         let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;

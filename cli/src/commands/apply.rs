@@ -43,9 +43,6 @@ pub struct ApplyCommand {
 
 impl ApplyCommand {
     /// Applies the file.
-    ///
-    /// # Errors
-    /// The file is wrong, or the cluster refuses it, cannot be reached, or does not become whole.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         with(target, async |connection| {

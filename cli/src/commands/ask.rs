@@ -53,9 +53,6 @@ pub struct AskCommand {
 
 impl AskCommand {
     /// Asks.
-    ///
-    /// # Errors
-    /// The message is refused, gets no reply, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let begun = Instant::now();
         let Self { path, text, file, labels, timeout, fail_fast } = self;

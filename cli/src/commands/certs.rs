@@ -96,9 +96,6 @@ struct Holder {
 
 impl CertsCommand {
     /// Makes what is missing, or renews what is there.
-    ///
-    /// # Errors
-    /// A name does not fit, a folder holds something else, or a file cannot be written.
     pub async fn run(mut self, target: &Target) -> Result<(), Failure> {
         match (self.subcommand.take(), self.ca.take()) {
             (Some(CertsSubcommand::Renew { ca, folders, nodes: false, validity }), _) => {
@@ -214,9 +211,6 @@ fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf
 pub const ADMIN: &str = "admin";
 
 /// [`ADMIN`] as a name.
-///
-/// # Errors
-/// None; the type of the name cannot know.
 pub fn admin_name() -> Result<NodeName, Failure> {
     ADMIN.parse().map_err(Failure::failed)
 }
@@ -238,9 +232,6 @@ pub fn failure(error: CertsError) -> Failure {
 }
 
 /// Says whether a CA or certificate was made.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
     let did = match done {
         Issued::Made => "made",
@@ -250,9 +241,6 @@ pub fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
 }
 
 /// Writes the context for the endpoints in `target`.
-///
-/// # Errors
-/// The file of contexts cannot be written.
 pub fn remember(target: &Target, cluster: &str, identity: &Path) -> Result<(), Failure> {
     let file = Environment::of_process().context_file()?;
     let name = target.context.as_deref().unwrap_or(cluster);

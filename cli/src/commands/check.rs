@@ -18,9 +18,6 @@ pub struct CheckCommand {
 
 impl CheckCommand {
     /// Checks the file.
-    ///
-    /// # Errors
-    /// It cannot be read, or has mistakes.
     pub fn run(self) -> Result<(), Failure> {
         let spec = self.input.read()?.bundle.spec;
         for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {

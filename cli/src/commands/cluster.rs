@@ -42,9 +42,6 @@ enum ClusterSubcommand {
 
 impl ClusterCommand {
     /// Does what was asked of the voters.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             ClusterSubcommand::Status { reading } => status(target, reading).await,

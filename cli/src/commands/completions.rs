@@ -30,9 +30,6 @@ enum KnownShell {
 
 impl CompletionsCommand {
     /// Prints what completes `command`.
-    ///
-    /// # Errors
-    /// Standard output cannot be written.
     pub fn run(self, command: Command) -> Result<(), Failure> {
         output::emit(&script(self.shell, command)?)
     }

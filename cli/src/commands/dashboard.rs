@@ -31,9 +31,6 @@ pub struct DashboardCommand {
 
 impl DashboardCommand {
     /// Serves the page until a signal ends the command.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, the certificate may not read, or the port is taken.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut context = context::resolve(target, &Environment::of_process())?;
         let cluster = with(target, async |connection| connection.cluster(Freshness::Stale).await).await?.value;

@@ -87,9 +87,6 @@ impl DeadLetterFilter {
 
 impl DeadLettersCommand {
     /// Looks at dead letters, or does something with them.
-    ///
-    /// # Errors
-    /// There is no such mailbox or letter, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             DeadLettersSubcommand::Ls { which, reading } => {

@@ -33,9 +33,6 @@ pub struct DeleteCommand {
 
 impl DeleteCommand {
     /// Deletes the tree.
-    ///
-    /// # Errors
-    /// There is none, the cluster cannot be reached, or it is not gone in time.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
             let root = Path::root(&self.tree);

@@ -32,9 +32,6 @@ pub struct DespawnCommand {
 
 impl DespawnCommand {
     /// Ends the child.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached, or the child is not gone in time.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (child, begun) = (self.name.map(|name| self.path.child(&name)).unwrap_or(self.path), Instant::now());
         let same = format!("{child} does not exist or is already stopping: nothing was changed");

@@ -76,9 +76,6 @@ enum DevSubcommand {
 
 impl DevCommand {
     /// Runs a cluster, or kills or starts a node of the one that runs.
-    ///
-    /// # Errors
-    /// A node cannot be started, no leader is elected, or there is no such node.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             None => {

@@ -35,8 +35,7 @@ pub struct DiffCommand {
 impl DiffCommand {
     /// Shows the differences.
     ///
-    /// # Errors
-    /// The file is wrong, or the cluster cannot be reached. With `--exit-code`, also if something differs.
+    /// With `--exit-code`, it also fails if something differs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
@@ -48,9 +47,6 @@ impl DiffCommand {
 }
 
 /// Prints what applying a spec would change, and returns whether that is anything.
-///
-/// # Errors
-/// The cluster would refuse the spec, or cannot be reached.
 pub async fn show_differences(
     connection: &Connection,
     mut spec: TreeSpec,

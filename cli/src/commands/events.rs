@@ -30,9 +30,6 @@ pub struct EventsCommand {
 
 impl EventsCommand {
     /// Shows them.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { follow, after, output } = self;
         let colour = output::wants_colour();

@@ -28,9 +28,6 @@ pub struct ExplainCommand {
 
 impl ExplainCommand {
     /// Tells it.
-    ///
-    /// # Errors
-    /// There is no such path, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
         let read = with(target, async |connection| connection.explain(path, reading.freshness()).await).await?;

@@ -22,9 +22,6 @@ pub struct HistoryCommand {
 
 impl HistoryCommand {
     /// Shows it.
-    ///
-    /// # Errors
-    /// There is no such path, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
         let read = with(target, async |connection| connection.history(path.clone(), reading.freshness()).await).await?;

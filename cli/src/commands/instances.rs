@@ -22,9 +22,6 @@ pub struct WhereCommand {
 
 impl WhereCommand {
     /// Shows them.
-    ///
-    /// # Errors
-    /// There is no such path, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
         let read =

@@ -69,9 +69,6 @@ enum JobSubcommand {
 
 impl JobCommand {
     /// Does what was asked.
-    ///
-    /// # Errors
-    /// The cluster refuses the request or cannot be reached, or the run that was waited for did not succeed.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             JobSubcommand::Ls { path, reading } => list(connection, path, reading).await,
@@ -181,9 +178,6 @@ impl NextTimes {
 
     /// Prints the next time of each job by this machine's clock, unless an operator has paused or stopped the job. Warns
     /// about a job that no node can take, because nothing else shows that before its first time.
-    ///
-    /// # Errors
-    /// Standard output cannot be written.
     pub async fn show(self, connection: &Connection) -> Result<(), Failure> {
         let Some((first, _)) = self.0.first() else { return Ok(()) };
         // The tree may not exist yet, and the times are worth showing in any case.

@@ -22,9 +22,6 @@ pub struct KillCommand {
 
 impl KillCommand {
     /// Sends it.
-    ///
-    /// # Errors
-    /// Nothing runs there, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, signal } = self;
         let killed = with(target, async |connection| connection.kill(path.clone(), signal).await).await?;

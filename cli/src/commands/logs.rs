@@ -49,9 +49,6 @@ pub struct LogsCommand {
 
 impl LogsCommand {
     /// Prints the lines.
-    ///
-    /// # Errors
-    /// No node knows the path, the cluster cannot be reached, or lines are missing.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, follow, tail, since, times, no_times, output } = self;
         let progress = RefCell::new(progress(path.clone(), tail, follow, since));

@@ -94,9 +94,6 @@ enum MailboxSubcommand {
 
 impl MailboxCommand {
     /// Shows or changes mailboxes.
-    ///
-    /// # Errors
-    /// There is no such mailbox, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             None => selection(target, self.selection).await,

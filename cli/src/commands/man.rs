@@ -20,9 +20,6 @@ pub struct ManualCommand {
 
 impl ManualCommand {
     /// Prints or writes the pages of `command`.
-    ///
-    /// # Errors
-    /// A page cannot be written.
     pub fn run(self, command: Command) -> Result<(), Failure> {
         let Some(folder) = self.folder else {
             let mut page = Vec::new();

@@ -43,9 +43,6 @@ enum NodeSubcommand {
 
 impl NodeCommand {
     /// Does what was asked of the nodes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let render = if matches!(self.subcommand, NodeSubcommand::Limits { .. }) { limits::render } else { render };
         let reading = match self.subcommand {

@@ -22,9 +22,6 @@ pub struct QuarantineCommand {
 
 impl QuarantineCommand {
     /// Asks for it, and shows what that changes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let same = format!("{} was stopped already, and is quarantined now", self.path);
         differences::make(target, Change::Quarantine(self.path), &same).await

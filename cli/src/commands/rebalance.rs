@@ -31,9 +31,6 @@ pub struct RebalanceCommand {
 
 impl RebalanceCommand {
     /// Makes the moves, or prints them.
-    ///
-    /// # Errors
-    /// The cluster refuses or cannot be reached, or a child does not get ready on its new node.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
             let read = connection.moves(MoveGoal::Rebalance(self.path)).await?;

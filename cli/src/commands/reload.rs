@@ -35,9 +35,6 @@ pub struct ReloadCommand {
 
 impl ReloadCommand {
     /// Reloads them.
-    ///
-    /// # Errors
-    /// Nothing runs there, a reload fails, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
             let rows = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?.value;

@@ -31,9 +31,6 @@ pub struct RestartCommand {
 
 impl RestartCommand {
     /// Asks for it, and shows what that changes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached, or the member does not get ready.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, wait, timeout } = self;
         with(target, async |connection| {

@@ -50,9 +50,6 @@ pub struct RevertCommand {
 
 impl RevertCommand {
     /// Reverts the tree, or lists its specs.
-    ///
-    /// # Errors
-    /// The cluster refuses the request or cannot be reached, or the tree does not become whole.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(
             target,

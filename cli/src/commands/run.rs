@@ -48,9 +48,6 @@ pub struct RunCommand {
 
 impl RunCommand {
     /// Runs the task, and ends this program with its exit code.
-    ///
-    /// # Errors
-    /// The flags are wrong, or the cluster refuses the task or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (name, time) = (new_name()?, self.abandon_after.unwrap_or(ABANDON_AFTER));
         let sources = self.process.keys().and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));

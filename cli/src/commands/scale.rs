@@ -21,9 +21,6 @@ pub struct ScaleCommand {
 
 impl ScaleCommand {
     /// Asks for it, and shows what that changes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { pool, count } = self;
         let same = format!("{pool} already has that size: nothing was changed");

@@ -68,9 +68,6 @@ struct UpcomingJson {
 
 impl ScheduleCommand {
     /// Lists or cancels.
-    ///
-    /// # Errors
-    /// The cluster refuses the request or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             ScheduleSubcommand::Ls { path, limit, reading } => {

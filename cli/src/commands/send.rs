@@ -71,9 +71,6 @@ pub struct SendCommand {
 
 impl SendCommand {
     /// Sends.
-    ///
-    /// # Errors
-    /// The input cannot be read, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, text, file, lines, skip, in_order, delay, at, labels, output } = self;
         let when = delay.or(at);

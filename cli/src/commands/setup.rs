@@ -67,9 +67,6 @@ struct SharedSettings {
 
 impl SetupCommand {
     /// Writes the files, and says how to use them.
-    ///
-    /// # Errors
-    /// The nodes do not fit together or to the cluster, or a file cannot be written.
     pub fn run(self, target: &Target) -> Result<(), Failure> {
         let had_authority = self.ca.join(CA_FILE).exists();
         let shared = self.shared_settings(had_authority).map_err(|why| Failure::usage(anyhow!(why)))?;

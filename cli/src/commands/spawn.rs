@@ -43,9 +43,6 @@ pub struct SpawnCommand {
 
 impl SpawnCommand {
     /// Spawns the child.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached, or the child does not become ready.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (child, begun) = (self.template.child(&self.name), Instant::now());
         let values = assignments(&self.set).map_err(|why| Failure::usage(anyhow!("--set: {why}")))?;

@@ -34,9 +34,6 @@ enum SpecFormat {
 
 impl SpecCommand {
     /// Prints the spec.
-    ///
-    /// # Errors
-    /// There is no such tree or spec, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let read = with(target, async |connection| connection.spec(self.tree, self.number, true).await).await?;
         match self.output {

@@ -18,9 +18,6 @@ pub struct StartCommand {
 
 impl StartCommand {
     /// Asks for it, and shows what that changes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let same = format!("{} is not stopped: nothing was changed", self.path);
         differences::make(target, Change::Start(self.path), &same).await

@@ -72,9 +72,6 @@ enum StateSubcommand {
 
 impl StateCommand {
     /// Lists, shows or deletes.
-    ///
-    /// # Errors
-    /// There is no such mailbox or state, or the cluster refuses the request or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             StateSubcommand::Ls { path, limit, reading } => {

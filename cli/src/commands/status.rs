@@ -22,9 +22,6 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     /// Shows it.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let freshness = self.reading.freshness();
         let glance = with(target, async |connection| {

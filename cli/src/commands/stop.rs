@@ -18,9 +18,6 @@ pub struct StopCommand {
 
 impl StopCommand {
     /// Asks for it, and shows what that changes.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let same = format!("{} is stopped already: nothing was changed", self.path);
         differences::make(target, Change::Stop(self.path), &same).await

@@ -61,9 +61,6 @@ struct TokenCreation {
 
 impl TokenCommand {
     /// Runs the subcommand.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             TokenSubcommand::Create(creation) => create(creation, target).await,

@@ -49,9 +49,6 @@ pub struct TopCommand {
 
 impl TopCommand {
     /// Shows it until it is told to quit.
-    ///
-    /// # Errors
-    /// Standard output is no terminal that can be drawn on, there is no such path, or no identity can be used.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, stale } = self;
         if !terminal::can_be_drawn_on() {

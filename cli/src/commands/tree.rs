@@ -34,9 +34,6 @@ pub struct TreeCommand {
 
 impl TreeCommand {
     /// Shows it.
-    ///
-    /// # Errors
-    /// There is no such path, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, watch, usage, reading } = self;
         with(target, async |connection| {

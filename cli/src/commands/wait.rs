@@ -32,9 +32,6 @@ pub struct WaitCommand {
 
 impl WaitCommand {
     /// Waits.
-    ///
-    /// # Errors
-    /// The tree fails, the time is over, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, timeout, output } = self;
         let begun = Instant::now();

@@ -60,9 +60,6 @@ pub struct WorkCommand {
 
 impl WorkCommand {
     /// Works until it is told to stop.
-    ///
-    /// # Errors
-    /// This is no child with a mailbox, the command cannot be started, or the node is gone.
     pub async fn run(self) -> Result<(), Failure> {
         let Self { concurrency, command } = self;
         program::check(&command[0]).map_err(Failure::usage)?;

@@ -16,18 +16,12 @@ const RENEWAL_LIMIT: Duration = CALL_LIMIT.saturating_mul(2);
 
 impl Connection {
     /// The revoked certificates.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn revocations(&self, freshness: Freshness) -> Result<Read<Vec<Revocation>>, Failure> {
         let take = |found| if let Found::Revocations(all) = found { Some(all) } else { None };
         self.read(Query::Revocations, freshness, take).await
     }
 
     /// The certificate that a node shows, after it has installed `new`.
-    ///
-    /// # Errors
-    /// The node cannot be reached, or refuses.
     pub async fn certificate(&self, node: &NodeName, new: Option<String>) -> Result<Vec<u8>, Failure> {
         match self.client.call(Call::Certificate { node: node.clone(), new }, RENEWAL_LIMIT).await? {
             Reply::Certificate(shown) => Ok(shown),

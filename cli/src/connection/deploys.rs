@@ -11,9 +11,6 @@ use crate::exit::Failure;
 
 impl Connection {
     /// The current spec of a tree, or the one with this number. Secrets are left out unless the role may see them.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn spec(
         &self,
         tree: TreeName,
@@ -33,9 +30,6 @@ impl Connection {
     }
 
     /// How far the work at and below a path is. An older cluster only says whether its children are ready.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn deployment(&self, path: Path) -> Result<Read<Deployment>, Failure> {
         let take = |found| if let Found::Deployment(deployment) = found { Some(*deployment) } else { None };
         match self.read(Query::Deployment(path.clone()), Freshness::Linearizable, take).await {
@@ -48,9 +42,6 @@ impl Connection {
     }
 
     /// The moves that would reach a goal.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn moves(&self, goal: MoveGoal) -> Result<Read<Vec<Move>>, Failure> {
         let take = |found| if let Found::Moves(moves) = found { Some(moves) } else { None };
         self.read(Query::Moves(goal), Freshness::Linearizable, take).await

@@ -50,9 +50,6 @@ impl Transfer {
 
 impl Connection {
     /// Sends the files that the voters lack, and waits until the nodes have downloaded those with a URL.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, no majority can store a file, or a download fails.
     pub async fn send_files(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<(), Failure> {
         let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
         let sizes: BTreeMap<Checksum, usize> =
@@ -101,9 +98,6 @@ impl Connection {
     }
 
     /// Sends one request about files.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn file_call(&self, call: FileCall) -> Result<FileReply, Failure> {
         match self.client.call_patiently(Call::Files(call), FILE_LIMIT, super::LONGEST_CALL).await? {
             Reply::Files(reply) => Ok(reply),

@@ -42,9 +42,6 @@ pub enum SendMode {
 
 impl Connection {
     /// The mailboxes at and below a path, or all.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn mailboxes(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<MailboxRow>>, Failure> {
         let take = |found| if let Found::Mailboxes(rows) = found { Some(rows) } else { None };
         self.read(Query::Mailboxes(at), freshness, take).await
@@ -52,9 +49,6 @@ impl Connection {
 
     /// The dead letters of a mailbox after the one with the number `after`: as many as one answer holds, none where there are no
     /// more. `whole` asks for payloads too.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn dead_letters(
         &self,
         of: &Path,
@@ -69,9 +63,6 @@ impl Connection {
     }
 
     /// A page of the messages that wait or are in flight. It is empty if there are none after the number `after`.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn messages(
         &self,
         of: Path,
@@ -84,9 +75,6 @@ impl Connection {
     }
 
     /// A page of the scheduled messages, after this due time and number.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn scheduled(
         &self,
         of: Path,
@@ -99,17 +87,11 @@ impl Connection {
     }
 
     /// One message that waits or is in flight.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn message(&self, of: Path, id: String, freshness: Freshness) -> Result<Read<MessageRow>, Failure> {
         self.read(Query::Message { of, id }, freshness, |found| messages(found)?.pop()).await
     }
 
     /// A page of the keys that have state or messages. It is empty if there are none after the key `after`.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn keys(
         &self,
         of: Path,
@@ -123,9 +105,6 @@ impl Connection {
     }
 
     /// One key with its whole state. The value is `None` if the key has neither state nor messages.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn key(&self, of: Path, key: String, freshness: Freshness) -> Result<Read<Option<KeyRow>>, Failure> {
         self.read(Query::Key { of, key }, freshness, |found| Some(some_keys(found)?.keys.pop())).await
     }
@@ -151,9 +130,6 @@ impl Connection {
     }
 
     /// One dead letter with its payload.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn dead_letter(
         &self,
         of: Path,
@@ -165,9 +141,6 @@ impl Connection {
     }
 
     /// What became of a message that was sent with the wish for a reply.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn asked(&self, of: Path, number: u64) -> Result<Asked, Failure> {
         let take = |found| if let Found::Asked(asked) = found { Some(asked) } else { None };
         let by = self.client.name().clone();
@@ -181,9 +154,6 @@ impl Connection {
     }
 
     /// Puts messages into a mailbox, all or none. A retry sends once. Says nothing of progress.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn send(
         &self,
         to: &Path,
@@ -212,9 +182,6 @@ impl Connection {
     }
 
     /// Like [`Self::send`], for a single message.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn send_one(
         &self,
         to: &Path,
@@ -231,9 +198,6 @@ impl Connection {
     }
 
     /// Redrives or purges messages, and gives how many.
-    ///
-    /// # Errors
-    /// The cluster cannot be reached, or refuses.
     pub async fn move_messages(&self, change: Change) -> Result<u64, Failure> {
         match self.change(change).await?.mail {
             Some(MailChanged::Moved(count)) => Ok(count),

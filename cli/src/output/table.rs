@@ -139,9 +139,6 @@ impl Table {
     }
 
     /// Prints the table in pieces, so that a large one is never in memory as a whole.
-    ///
-    /// # Errors
-    /// Standard output cannot be written.
     pub fn emit(&self) -> Result<(), Failure> {
         let mut text = String::new();
         self.write(wants_colour(), &mut text, |text| {

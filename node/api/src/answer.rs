@@ -32,8 +32,7 @@ const ACCESS_CHECK_EVERY: Duration = Duration::from_secs(5);
 impl Api {
     /// Answers a call. Every transport translates to and from this function.
     ///
-    /// # Errors
-    /// The call is refused. A stream may also end with a refusal later.
+    /// A stream may also end with a refusal later.
     pub(crate) async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
         caller.may(&call).inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
         if caller.role == Role::Node {
@@ -55,9 +54,6 @@ impl Api {
     }
 
     /// Answers a call that has a single reply.
-    ///
-    /// # Errors
-    /// The call is refused.
     pub fn reply<'a>(self: &'a Arc<Self>, caller: &'a Caller, call: Call) -> BoxFuture<'a, Answer> {
         Box::pin(async move { self.answer(caller, call).await?.into_reply().await })
     }
@@ -69,9 +65,6 @@ impl Api {
     }
 
     /// Answers a query.
-    ///
-    /// # Errors
-    /// The call is refused.
     pub async fn query(
         self: &Arc<Self>,
         caller: &Caller,
@@ -86,8 +79,7 @@ impl Api {
 
     /// Answers a call that returns a stream.
     ///
-    /// # Errors
-    /// The caller may not make this call. Other refusals arrive in the stream.
+    /// Fails only if the caller may not make this call. Other refusals arrive in the stream.
     pub fn items<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -102,9 +94,6 @@ impl Api {
     }
 
     /// Reserves the memory for a request of so many bytes. A transport does this before it reads the request.
-    ///
-    /// # Errors
-    /// The node is busy.
     pub fn reserve_request(&self, length: usize) -> Result<Reserved, Rejection> {
         let share = if length > LARGE { Share::LargeRequests } else { Share::SmallRequests };
         let reserved = self.memory.reserve(share, length as u64 * REQUEST_COPIES + REQUEST_OVERHEAD);
@@ -112,9 +101,6 @@ impl Api {
     }
 
     /// Reserves the memory for an answer until its client has taken it.
-    ///
-    /// # Errors
-    /// The node is busy.
     pub fn reserve_answer(&self, length: usize) -> Result<Reserved, Rejection> {
         let reserved = self.memory.reserve(Share::Answers, length as u64);
         reserved.ok_or_else(|| self.busy(Busy("its memory for answers is used up".into())))

@@ -98,8 +98,7 @@ impl fmt::Display for Caller {
 impl Api {
     /// The holder of a token. It is `None` if the token is unknown, expired or revoked.
     ///
-    /// # Errors
-    /// No voter can tell at the moment.
+    /// Fails if no voter can check the token at the moment.
     pub fn authenticate<'a>(self: &'a Arc<Self>, secret: &'a str) -> BoxFuture<'a, Result<Option<Caller>, Rejection>> {
         Box::pin(async move {
             let hash = TokenHash::of(secret.trim());
@@ -110,8 +109,7 @@ impl Api {
     /// Like [`Self::authenticate`], but spares the leader if the token is valid in the state of this voter. Use it only for
     /// reading that same state.
     ///
-    /// # Errors
-    /// No voter can tell at the moment.
+    /// Fails if no voter can check the token at the moment.
     pub async fn recognize(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
         let hash = TokenHash::of(secret.trim());
         let known =

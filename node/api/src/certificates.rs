@@ -33,9 +33,6 @@ impl KnownRevocations {
 
 impl Api {
     /// Checks the certificate of a caller against the revocations that this node knows.
-    ///
-    /// # Errors
-    /// It was revoked.
     pub fn ensure_not_revoked<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<(), Rejection>> {
         Box::pin(async move {
             _ = self.refresh_revocations(caller).await;

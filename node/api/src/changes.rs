@@ -38,8 +38,7 @@ struct NumberedWriter {
 impl Api {
     /// Applies a change once, even if the leader changes meanwhile.
     ///
-    /// # Errors
-    /// The change is refused, or its outcome is [unknown](Rejection::Unknown).
+    /// After [`Rejection::Unknown`], the change may or may not have been applied.
     pub fn change<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,

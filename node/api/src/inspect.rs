@@ -22,8 +22,7 @@ pub struct Inspection<'a> {
 impl Api {
     /// Opens the state for a caller who may read.
     ///
-    /// # Errors
-    /// The caller may not, this node is not a voter, or it cannot catch up with the leader.
+    /// Fails if the caller lacks the permission, or if this node is not a voter or cannot catch up with the leader.
     pub fn inspect<'a>(
         &'a self,
         caller: &'a Caller,
@@ -43,8 +42,7 @@ impl Api {
 
     /// Whether a leader with a majority keeps the state of this node current.
     ///
-    /// # Errors
-    /// This node is not a voter.
+    /// Fails if this node is not a voter.
     pub fn is_current(&self) -> Result<bool, Rejection> {
         Ok(self.view(self.own_state()?, false).leader.is_some())
     }
@@ -76,8 +74,7 @@ impl Inspection<'_> {
 
     /// Makes a report in the queue of long reads.
     ///
-    /// # Errors
-    /// The node is busy.
+    /// Fails if the node is busy.
     pub async fn report<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
         let (cluster, memory) = (self.control.cluster(), self.api.memory.clone());
         let make = move || reports::ensure_memory(&cluster, 2, &memory).map(|()| make());

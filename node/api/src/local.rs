@@ -47,17 +47,11 @@ impl LocalChildren {
     }
 
     /// Sends a signal to what runs here at `path`.
-    ///
-    /// # Errors
-    /// Where nothing runs here at that path, or the kernel refuses.
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
         self.runner.signal(path, signal).await
     }
 
     /// Sends the default reload signal, unless that would kill the process or have no effect.
-    ///
-    /// # Errors
-    /// If nothing runs here at that path, or the process does not handle the signal.
     pub async fn reload(&self, path: Path) -> io::Result<Signalled> {
         const SIGHUP: Signal = Signal(1);
         if self.board.lacks_handler(&path, SIGHUP) {
@@ -72,9 +66,6 @@ impl LocalChildren {
     }
 
     /// The lines on this node that `request` asks for, the oldest first.
-    ///
-    /// # Errors
-    /// The folders of the logs cannot be listed.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
         let Self { node, disk, .. } = self.clone();
@@ -91,9 +82,6 @@ pub struct LocalLines {
 
 impl LocalLines {
     /// The next block of items, or `None` at the end. This is not cancel-safe.
-    ///
-    /// # Errors
-    /// The folders of the logs cannot be listed.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn next(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         while let Some(mut reader) = self.reader.take() {

@@ -83,9 +83,6 @@ impl Turn {
 
 impl Api {
     /// Does work that takes long, such as parsing a spec, in the queue of the long reads.
-    ///
-    /// # Errors
-    /// The node is busy.
     pub async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
         self.reads.queue.alone(work).await.map_err(|busy| self.busy(busy))
     }

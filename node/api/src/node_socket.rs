@@ -54,9 +54,6 @@ struct SocketState {
 
 impl NodeSocket {
     /// Opens a socket in the abstract namespace. It needs no disk, leaves no file behind, and every user can reach it.
-    ///
-    /// # Errors
-    /// The system refuses the socket.
     pub fn open() -> io::Result<Self> {
         let name = format!("pando-node-{:032x}", rand::random::<u128>());
         let listener = StdUnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;

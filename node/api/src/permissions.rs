@@ -54,8 +54,7 @@ pub fn may_open(role: Role, channel: Channel) -> bool {
 impl Caller {
     /// Checks that the caller may make this call.
     ///
-    /// # Errors
-    /// The role or the path does not allow it, or the call asks for the reply of another client.
+    /// It refuses a call that the role or the path does not allow, or that asks for another client's reply.
     pub fn may(&self, call: &Call) -> Result<(), Rejection> {
         match call.writes() {
             [] => self.check_role(access_for_call(call))?,
@@ -75,9 +74,6 @@ impl Caller {
     }
 
     /// Checks that the caller may make this change.
-    ///
-    /// # Errors
-    /// As [`Self::may`].
     pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
         self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
     }

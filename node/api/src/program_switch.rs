@@ -41,8 +41,7 @@ pub enum AfterShutdown {
 
 /// Returns the build of the installed program.
 ///
-/// # Errors
-/// Why that program could not run this node. The node keeps running.
+/// The error says why that program could not run this node. The node keeps running.
 pub async fn check(running: &Build) -> Result<Build, String> {
     check_installed(running).await.map_err(|why| {
         let program = std::env::args_os().next().unwrap_or_default();
@@ -103,9 +102,6 @@ impl Upgrade {
 }
 
 /// Replaces this process if that was requested. Children inherit `open_files`, the limit that the node started with.
-///
-/// # Errors
-/// The installed program cannot be started.
 pub fn switch_if_wanted(next: AfterShutdown, open_files: Rlimit, flush_log: fn()) -> io::Result<()> {
     if next == AfterShutdown::Exit {
         return Ok(());

@@ -45,8 +45,7 @@ impl ReadQueue {
 
     /// Runs a read in its turn.
     ///
-    /// # Errors
-    /// The turn did not come in time.
+    /// Fails if the turn does not come in time.
     pub async fn alone<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
         let turn = timeout(self.wait_limit, self.turn.clone().lock_owned()).await.map_err(|_| too_many())?;
         Ok(run(turn, read).await)
@@ -55,8 +54,7 @@ impl ReadQueue {
     /// Runs a read once for all callers that wait with the same question. Nobody joins a read that has begun, so an
     /// answer is never older than its question if `read` fetches the state itself.
     ///
-    /// # Errors
-    /// The queue is full, the turn did not come in time, or `read` refuses.
+    /// Fails if the queue is full or the turn does not come in time.
     pub async fn shared(
         &self,
         question: Vec<u8>,

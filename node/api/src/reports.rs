@@ -17,9 +17,6 @@ use crate::read_queue::Busy;
 const FEW: usize = 500;
 
 /// Answers a query. The caller answers those about nodes and Raft.
-///
-/// # Errors
-/// The state does not have what the query names.
 pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
     Ok(match query {
         Query::Tree(None) | Query::Usage(None) => Found::Tree(report::tree(cluster, None)),
@@ -151,9 +148,6 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
 }
 
 /// Refuses a report on all members for which the process has no memory. `copies` says how often the report holds each path.
-///
-/// # Errors
-/// The memory is too short.
 pub fn ensure_memory(cluster: &Cluster, copies: u64, memory: &Memory) -> Result<(), Busy> {
     const BESIDE_THE_PATH: u64 = 150;
     if cluster.members.len() <= FEW {

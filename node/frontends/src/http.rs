@@ -57,9 +57,6 @@ pub struct HttpPorts {
 impl HttpPorts {
     /// Opens the configured ports, or returns `None` if there are none. `rate` is the value of `--http-rate`, and
     /// `identity` is the folder with the certificate of the node.
-    ///
-    /// # Errors
-    /// An address or the certificate cannot be used.
     pub async fn open(
         http: Option<SocketAddr>,
         https: Option<&HttpsConfig>,

@@ -334,8 +334,7 @@ pub fn failed_trees(control: &Control) -> Vec<Unreadiness> {
 
 /// Whether a tree is ready: not failed, and everything that should run is ready. `Err` says why not.
 ///
-/// # Errors
-/// The sentence for the answer's body.
+/// The error is the sentence for the body of the answer.
 pub fn tree_ready(control: &Control, tree: &str) -> Result<(), Unreadiness> {
     let path = format!("/{tree}").parse().map_err(|error| format!("{error}"))?;
     let cluster = control.cluster();

@@ -1,9 +1,6 @@
 //! Reads a yes or a no, in flags and in query strings alike.
 
 /// Parses `true`, `yes`, `on`, `1` and their opposites.
-///
-/// # Errors
-/// The text is none of them.
 pub fn switch(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),

@@ -25,9 +25,6 @@ const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
 impl StartedNode {
     /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
-    ///
-    /// # Errors
-    /// See [`super::run`].
     pub async fn run(self) -> Result<AfterShutdown> {
         let Self { resources, mut voter, freshness, runner, mut tasks } = self;
         let super::Resources { config, host, directory, peers, traces, upgrade, stop, .. } = resources;

@@ -65,8 +65,7 @@ impl Traces {
 
     /// Sends them to a collector. Blocks for a moment.
     ///
-    /// # Errors
-    /// In a sentence: the address is none, or this build has no traces.
+    /// Fails if the address is not valid, or if this build has no traces.
     pub fn to(collector: &Collector, cluster: &str, node: &NodeName) -> Result<Self, String> {
         let sink = exporter(collector, cluster, node)?;
         Ok(Self::into_sink(sink, collector.share))

@@ -46,9 +46,6 @@ enum MembersSubcommand {
 
 impl MembersCommand {
     /// Shows or changes the members.
-    ///
-    /// # Errors
-    /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { change, reading } = self;
         let change = match change {

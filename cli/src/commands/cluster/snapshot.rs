@@ -59,9 +59,6 @@ enum SnapshotSubcommand {
 
 impl SnapshotCommand {
     /// Does what was asked with a backup.
-    ///
-    /// # Errors
-    /// The file cannot be used, or the cluster refuses or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             SnapshotSubcommand::Save { file, stale } => {

@@ -35,9 +35,6 @@ struct GatewayState {
 
 impl PageGateway {
     /// Starts to listen. Port 0 stands for a free port.
-    ///
-    /// # Errors
-    /// The identity or the port cannot be used.
     pub async fn start(context: &Context, port: u16) -> Result<Self, Failure> {
         let client =
             Client::new(Identity::load(&context.identity).map_err(Failure::usage)?, context.endpoints.clone())?;
@@ -54,9 +51,6 @@ impl PageGateway {
     }
 
     /// Fetches the first page once.
-    ///
-    /// # Errors
-    /// No node serves it.
     pub async fn check(&self) -> Result<(), Failure> {
         self.state.client.page(&PageRequest::default()).await?;
         Ok(())

@@ -52,9 +52,6 @@ pub struct Purge {
 
 impl Redrive {
     /// Redrives.
-    ///
-    /// # Errors
-    /// There is no such mailbox, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, rate, dry_run } = self;
         with(target, async |connection| {
@@ -79,9 +76,6 @@ impl Redrive {
 
 impl Purge {
     /// Purges.
-    ///
-    /// # Errors
-    /// It was not said to be meant; there is no such mailbox, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, dry_run, yes } = self;
         with(target, async |connection| {

@@ -51,9 +51,6 @@ pub struct Ended {
 
 impl DevCluster {
     /// Prepares a folder for nodes of this program: its lock, its layout, its certificates. Nothing is started yet.
-    ///
-    /// # Errors
-    /// Another `pando dev` runs there, what is wanted does not fit what is there, or something cannot be written.
     pub fn prepare(folder: &Path, wanted: RequestedSize, program: PathBuf) -> Result<Self, Failure> {
         let lock = lock(folder)?;
         let mut claims = PortClaims::default();
@@ -71,18 +68,12 @@ impl DevCluster {
     }
 
     /// Starts every node.
-    ///
-    /// # Errors
-    /// A port is taken, or a process cannot be started.
     pub fn start_all(&mut self) -> Result<(), Failure> {
         let nodes = self.layout.nodes.clone();
         nodes.iter().try_for_each(|node| self.start(node))
     }
 
     /// Starts one node that does not run.
-    ///
-    /// # Errors
-    /// A port is taken, or the process cannot be started.
     pub fn start(&mut self, node: &NodePlan) -> Result<(), Failure> {
         for port in [node.port, node.http] {
             if !ports::is_free(port) {
@@ -145,9 +136,6 @@ impl DevCluster {
     }
 
     /// Stops every node: SIGTERM, and SIGKILL after 45 s or when `hurry` comes; then waits for all they leave.
-    ///
-    /// # Errors
-    /// A process could not be ended.
     pub async fn stop(mut self, hurry: impl Future<Output = ()>) -> Result<(), Failure> {
         self.running.values().for_each(|process| process.signal(Signal::TERM));
         let deadline = Instant::now() + STOP_LIMIT;
@@ -186,9 +174,6 @@ impl DevCluster {
 }
 
 /// The node program beside this one.
-///
-/// # Errors
-/// It is not there.
 pub fn node_program() -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().context("cannot tell where this program is").map_err(Failure::failed)?;
     let program = own.with_file_name(NODE_PROGRAM);

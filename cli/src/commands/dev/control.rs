@@ -44,9 +44,6 @@ pub struct Listener {
 
 impl Listener {
     /// Listens in `folder`. The caller holds the folder's lock, so a socket file that is there belongs to nobody.
-    ///
-    /// # Errors
-    /// The socket cannot be made.
     pub fn bind(folder: &Path) -> anyhow::Result<Self> {
         let file = folder.join(SOCKET);
         match fs::remove_file(&file) {
@@ -93,8 +90,7 @@ pub async fn answer(stream: &mut UnixStream, response: &DevResponse) {
 
 /// Asks the `pando dev` that runs in `folder`.
 ///
-/// # Errors
-/// None runs there (3), or it does not answer (1).
+/// Fails with exit code 3 if none runs there, and with 1 if it does not answer.
 pub async fn ask(folder: &Path, request: &DevRequest) -> Result<DevResponse, Failure> {
     let connected = match short_path(folder) {
         Ok((path, _folder)) => UnixStream::connect(path).await,

@@ -14,9 +14,6 @@ use crate::exit::Failure;
 use crate::output;
 
 /// Kills the process of a node, and returns when it is dead.
-///
-/// # Errors
-/// There is no such node, or it does not run.
 pub fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
     DevLayout::read(folder)?.node(name)?;
     let Some((known, handle)) = RecordedProcess::running(folder, name) else {

@@ -61,9 +61,6 @@ impl NodePlan {
 
 impl DevLayout {
     /// The layout kept in a folder.
-    ///
-    /// # Errors
-    /// There is none, or it is damaged.
     pub fn read(folder: &Path) -> Result<Self, Failure> {
         Self::read_if_there(folder)?.ok_or_else(|| {
             Failure::unreached(anyhow!(
@@ -75,9 +72,6 @@ impl DevLayout {
 
     /// The layout kept in a folder, with more agents where more nodes are wanted; a new one where there is none.
     /// Its ports are added to `claims`.
-    ///
-    /// # Errors
-    /// What is wanted does not fit what is there, or no ports are free.
     pub fn open(folder: &Path, wanted: RequestedSize, claims: &mut PortClaims) -> Result<Self, Failure> {
         let known = Self::read_if_there(folder)?;
         let is_new = known.is_none();
@@ -107,9 +101,6 @@ impl DevLayout {
     }
 
     /// The node of this name.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn node(&self, name: &NodeName) -> Result<&NodePlan, Failure> {
         self.nodes.iter().find(|node| node.name == *name).ok_or_else(|| {
             let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();

@@ -9,9 +9,6 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, set_child_subreape
 use tokio::time::{Instant, sleep};
 
 /// Makes this process the one to which orphans below it fall.
-///
-/// # Errors
-/// The kernel refuses it.
 pub fn adopt() -> io::Result<()> {
     set_child_subreaper(Some(rustix::process::getpid()))?;
     Ok(())

@@ -34,9 +34,6 @@ impl PortClaims {
     }
 
     /// Claims ports that are free for both TCP and UDP, and that are not among `taken`.
-    ///
-    /// # Errors
-    /// Too few ports are free.
     pub fn claim_free(&mut self, count: usize, taken: &[u16]) -> io::Result<Vec<u16>> {
         // Commands begin at different ports, so that a new cluster rarely gets the ports of one that is stopped.
         let start = (std::process::id() as usize).wrapping_mul(97) % PORTS.len();

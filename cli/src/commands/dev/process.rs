@@ -34,9 +34,6 @@ pub struct DevNodeProcess {
 
 impl DevNodeProcess {
     /// Starts a node, and gives its [`Child`] to be waited for.
-    ///
-    /// # Errors
-    /// Its folder or log cannot be written, or the program cannot be started.
     pub fn start(program: &Path, folder: &Path, layout: &DevLayout, node: &NodePlan) -> anyhow::Result<(Self, Child)> {
         let data = layout::node_folder(folder, &node.name).join("data");
         fs::DirBuilder::new()

@@ -24,9 +24,6 @@ use crate::waiting::{self, WaitProgress};
 use crate::{output, stderr};
 
 /// Runs the cluster in `folder` until it is told to stop.
-///
-/// # Errors
-/// It cannot be started, elects no leader in a minute, or leaves a process behind.
 pub async fn run(
     folder: &Path,
     wanted: RequestedSize,

@@ -11,9 +11,6 @@ use crate::exit::Failure;
 use crate::output;
 
 /// Starts a node.
-///
-/// # Errors
-/// There is no such node, it runs, or no `pando dev` does.
 pub async fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
     DevLayout::read(folder)?.node(name)?;
     match control::ask(folder, &DevRequest::Start(name.clone())).await? {

@@ -14,9 +14,6 @@ use crate::exit::Failure;
 use crate::output::shell_word;
 
 /// The text.
-///
-/// # Errors
-/// The tree to try cannot be written.
 pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName, dashboard: &str) -> Result<String, Failure> {
     let (file, spec) = tree_to_try(folder)?;
     let pando = std::env::args().next().unwrap_or_else(|| "pando".into());

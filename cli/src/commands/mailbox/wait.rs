@@ -37,9 +37,6 @@ const STALL_LIMIT: Duration = Duration::from_secs(300);
 
 impl Wait {
     /// Waits.
-    ///
-    /// # Errors
-    /// There is no such mailbox, the time is over, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, timeout, output } = self;
         let (begun, goal, mut finished) = (Instant::now(), format!("{path} to be empty"), 0);

@@ -39,9 +39,6 @@ pub struct Drain {
 
 impl Drain {
     /// Asks for it, and waits.
-    ///
-    /// # Errors
-    /// There is no such node, somebody undrained it meanwhile, the deadline passed, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { node, deadline, wait: _, no_wait } = self;
         let started = Instant::now();

@@ -26,9 +26,6 @@ pub struct Remove {
 
 impl Remove {
     /// Asks for it.
-    ///
-    /// # Errors
-    /// It is not known to be gone, there is no such node, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let change = Change::remove_node(self.node.clone(), self.dead);
         with(target, async |connection| connection.change(change.clone()).await).await?;

@@ -18,9 +18,6 @@ pub struct Undrain {
 
 impl Undrain {
     /// Asks for it.
-    ///
-    /// # Errors
-    /// There is no such node, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| connection.change(Change::Undrain(self.node.clone())).await).await?;
         output::emit(&format!("{} takes work again\n", self.node))

@@ -44,9 +44,6 @@ pub struct UpgradeCommand {
 
 impl UpgradeCommand {
     /// Upgrades the node.
-    ///
-    /// # Errors
-    /// A restart is not safe, the installed program does not work, or the cluster does not recover in time.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| self.upgrade(connection).await).await
     }

@@ -23,8 +23,7 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
 /// Sends the lines, one batch after the other where they are to stay in order, and says how far that came where it does not come to the end.
 ///
-/// # Errors
-/// The input is wrong, or the cluster refuses some of it or cannot be reached; with what the mailbox has, and how to go on.
+/// A failure says which lines the mailbox has, and how to continue.
 pub async fn send(
     sender: Sender<'_>,
     path: &Path,

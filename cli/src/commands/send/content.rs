@@ -33,18 +33,12 @@ pub struct Labels {
 
 impl Labels {
     /// A message with these.
-    ///
-    /// # Errors
-    /// As for [`Self::headers`].
     pub fn message(self, payload: Payload) -> Result<NewMessage, Failure> {
         let headers = self.headers()?;
         Ok(NewMessage { id: self.id.map(Arc::from), headers, payload })
     }
 
     /// The headers, with those that carry the key and the expiry.
-    ///
-    /// # Errors
-    /// The key or the expiry is not valid, the headers are too large, or one is given twice.
     pub fn headers(&self) -> Result<Headers, Failure> {
         let refused = |why| Failure::usage(anyhow!("the message is refused: {why}"));
         let mut message = NewMessage { id: None, headers: self.own_headers()?, payload: Payload::default() };
@@ -77,9 +71,6 @@ impl Labels {
 }
 
 /// The payload that a command line names: a text, or what is in a file (`-` is standard input).
-///
-/// # Errors
-/// The file cannot be read, or is larger than a message may be.
 pub fn payload(text: Option<String>, file: Option<&FilePath>) -> Result<Payload, Failure> {
     let (bytes, of) = match (text, file) {
         (Some(text), _) => (text.into_bytes(), "the text".to_owned()),
@@ -100,9 +91,6 @@ pub fn name(file: &FilePath) -> String {
 }
 
 /// Opens a file for reading; `-` is standard input.
-///
-/// # Errors
-/// It cannot be opened.
 pub fn open(file: &FilePath) -> Result<Box<dyn Read + Send>, Failure> {
     if is_stdin(file) {
         return Ok(Box::new(std::io::stdin()));

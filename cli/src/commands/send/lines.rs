@@ -57,9 +57,6 @@ pub struct LineReader {
 
 impl LineReader {
     /// Those of a file after the first `skip`; `-` is standard input.
-    ///
-    /// # Errors
-    /// It cannot be opened, or the labels do not fit lines.
     pub fn open(file: &FilePath, skip: u64, labels: Labels) -> Result<Self, Failure> {
         let builder = MessageBuilder::new(labels)?;
         let source = content::open(file)?;
@@ -76,8 +73,7 @@ impl LineReader {
 
     /// Waits for a line, and takes with it what is there and fits. `None` at the end. Cancel-safe.
     ///
-    /// # Errors
-    /// The file cannot be read on, or has a line that is too long; after the lines before that.
+    /// An unreadable or too long line is reported only after the lines before it.
     pub async fn next_batch(&mut self) -> Result<Option<LineBatch>, Failure> {
         if let Some(failure) = self.failed.take() {
             return Err(failure);

@@ -35,8 +35,7 @@ pub struct Scope {
 
 /// Asks until nobody listens any more.
 ///
-/// # Errors
-/// The first answer to a question is a refusal, or no identity can be used: what was asked for cannot be shown.
+/// Fails if the first answer to a question is a refusal, or if no identity can be used.
 pub async fn run(
     connection: &Connection,
     scope: Scope,

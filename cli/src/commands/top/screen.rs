@@ -31,9 +31,6 @@ const TICK: Duration = Duration::from_secs(1);
 const UPDATES_WAITING: usize = 64;
 
 /// Shows the cluster until the operator quits. The terminal is as before then, also after a signal or a panic.
-///
-/// # Errors
-/// The terminal cannot be used, or what was asked for cannot be shown.
 pub async fn run(connection: &Connection, root: Option<Path>, freshness: Freshness) -> Result<(), Failure> {
     let signals = Signals::new()?;
     // It has a panic hook restore the terminal before the panic is printed.

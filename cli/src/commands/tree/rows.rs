@@ -32,9 +32,6 @@ pub fn render(rows: &[TreeRow], colour: bool) -> String {
 }
 
 /// Prints what [`render`] returns.
-///
-/// # Errors
-/// Standard output cannot be written.
 pub fn emit(rows: &[TreeRow]) -> Result<(), Failure> {
     if rows.is_empty() { output::emit(&render(rows, false)) } else { table(rows).emit() }
 }

@@ -28,9 +28,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const EVENTS_SHOWN: usize = 6;
 
 /// Redraws until it is interrupted. A cluster that cannot be reached is said so under the last drawing, and asked again.
-///
-/// # Errors
-/// There is no such path, or standard output cannot be written.
 pub async fn run(connection: &Connection, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
     let (happened, happening) = watch::channel(RecentEvents::default());
     tokio::select! {

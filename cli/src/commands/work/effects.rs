@@ -42,8 +42,7 @@ impl EffectFiles {
 
     /// The effects of a handler that has succeeded.
     ///
-    /// # Errors
-    /// A sentence that names the file and its mistake.
+    /// The error names the file and its mistake.
     pub fn effects(&self, reply: Vec<u8>) -> Result<Effects, String> {
         let state = self.state.read(MAX_STATE).map_err(|why| unusable(STATE, why))?;
         let send = self.send.read(MAX_LINE).map_err(|why| unusable(SEND, why))?;
@@ -58,8 +57,7 @@ impl EffectFiles {
 
     /// The delay that a handler has chosen before it failed.
     ///
-    /// # Errors
-    /// A sentence that names the file and its mistake.
+    /// The error names the file and its mistake.
     pub fn retry_after(&self) -> Result<Option<Duration>, String> {
         let text = self.retry_after.read(MAX_DURATION).map_err(|why| unusable(RETRY_AFTER, why))?;
         match String::from_utf8_lossy(&text).trim() {

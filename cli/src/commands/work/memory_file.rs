@@ -26,8 +26,7 @@ impl MemoryFile {
 
     /// The contents.
     ///
-    /// # Errors
-    /// There are more than `most` bytes, or they cannot be read.
+    /// Fails if there are more than `most` bytes.
     pub fn read(&self, most: usize) -> io::Result<Vec<u8>> {
         let length = self.0.metadata()?.len();
         if length > most as u64 {

@@ -9,9 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 
 /// Looks for the program and, if it is a script, for its interpreter.
-///
-/// # Errors
-/// One of them is missing or not executable.
 pub fn check(name: &str) -> anyhow::Result<()> {
     let Some(program) = find(name) else { bail!("there is no program {name:?} that is executable") };
     match interpreter(&program).filter(|path| !is_executable(Path::new(path))) {

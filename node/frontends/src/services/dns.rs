@@ -36,9 +36,6 @@ pub struct DnsSockets {
 
 impl DnsSockets {
     /// Opens both sockets. Nodes of one user may share the address, as those of `pando dev` do.
-    ///
-    /// # Errors
-    /// If the address cannot be used.
     pub fn open(address: SocketAddr) -> anyhow::Result<Self> {
         use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
         let open = |kind| {

@@ -39,9 +39,6 @@ pub struct Exporter {
 
 impl Exporter {
     /// The way to the collector at a URL such as `http://collector:4318`. Blocks for a moment.
-    ///
-    /// # Errors
-    /// It is no such URL, in a sentence.
     pub fn to(url: &str, cluster: &str, node: &NodeName) -> Result<Self, String> {
         let endpoint = format!("{}/v1/traces", url.trim_end_matches('/'));
         let exporter = SpanExporter::builder()
