@@ -1,4 +1,4 @@
-//! The command line: all verbs with their flags.
+//! The command line: all subcommands with their flags.
 
 use clap::{CommandFactory, Parser, Subcommand};
 

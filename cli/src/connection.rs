@@ -1,4 +1,4 @@
-//! One client for the length of a command, with the deadline of each call and answers of the type that was asked for.
+//! The connection of one command to the cluster. It sets the deadline of each call, and checks the type of each answer.
 
 mod access;
 mod deploys;
@@ -63,7 +63,8 @@ impl Reading {
         if self.stale { Freshness::Stale } else { Freshness::Linearizable }
     }
 
-    /// To be called when the data is out: says how old it is where nobody confirmed it, and ends the command with 3 then.
+    /// Call this after printing the data. If no leader has confirmed the view, it prints the view's age. The command
+    /// then fails with exit code 3, unless a stale view was requested.
     pub fn judge(self, view: &ViewAge) -> Result<(), Failure> {
         if view.confirmed {
             return Ok(());
@@ -91,7 +92,7 @@ pub struct Read<T> {
 pub struct Killed {
     /// The run.
     pub incarnation: u64,
-    /// Where it runs.
+    /// The node of the process.
     pub node: NodeName,
     /// The process there.
     pub pid: u32,
@@ -287,7 +288,7 @@ impl Connection {
         }
     }
 
-    /// As [`Self::change`], without a line of progress: for whoever draws the whole screen.
+    /// Works like [`Self::change`], but shows no progress line. It is for callers that draw the whole screen.
     pub async fn change_silently(&self, change: Change) -> Result<Changed, Failure> {
         match self.client.change_patiently(change, CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Changed(changed) => Ok(changed),

@@ -1,4 +1,4 @@
-//! Which cluster a command speaks to, and as whom: flags, then the environment, then the context file.
+//! Chooses the cluster and the identity of a command from the flags, then the environment, then the context file.
 //!
 //! ```text
 //!   --endpoints, --identity        a flag
@@ -121,7 +121,7 @@ pub struct Context {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
-    /// The one that is used when none is named.
+    /// The context that is used if none is named.
     #[serde(default)]
     pub current: Option<String>,
     /// All of them by name.
@@ -130,7 +130,7 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// Reads the file; one that is missing holds none.
+    /// Reads the file. A missing file counts as empty.
     pub fn read(file: &Path) -> Result<Self, Failure> {
         let text = match fs::read_to_string(file) {
             Ok(text) => text,

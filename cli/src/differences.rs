@@ -1,4 +1,4 @@
-//! What a change did or would do, as text.
+//! Formats the differences that a change has made or would make.
 
 use pando_protocol::message::{Change, Difference, DifferenceKind};
 

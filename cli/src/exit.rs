@@ -31,9 +31,9 @@ pub enum Code {
 /// Why a command did not end with 0.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit code; `None` where whoever read standard output went away, which is no fault of anybody.
+    /// The exit code. It is `None` if the reader of standard output has gone, which counts as success.
     pub code: Option<Code>,
-    /// What to say on standard error; `None` where all is said already.
+    /// The message for standard error. It is `None` if the error was already printed.
     pub error: Option<anyhow::Error>,
 }
 
@@ -63,7 +63,7 @@ impl Failure {
         Self::with(code, error.into())
     }
 
-    /// It ends with `code`, and everything was said already.
+    /// A failure with `code` whose message was already printed.
     pub fn already_reported(code: Code) -> Self {
         Self { code: Some(code), error: None }
     }
@@ -76,18 +76,18 @@ impl Failure {
         Self::failed(anyhow::Error::new(error).context("standard output cannot be written"))
     }
 
-    /// The rejection by the cluster, where that is why.
+    /// The cluster's rejection, if that caused the failure.
     pub fn rejection(&self) -> Option<&Rejection> {
         self.error.as_ref()?.downcast_ref()
     }
 
-    /// The same failure, told in the light of what was attempted.
+    /// Adds a description of the attempted action to the error.
     pub fn context(mut self, context: impl Display + Send + Sync + 'static) -> Self {
         self.error = self.error.map(|error| error.context(context));
         self
     }
 
-    /// Says what is to be said, and gives the exit code of the program.
+    /// Prints the error, and returns the exit code of the program.
     pub fn report(self) -> ExitCode {
         if let Some(error) = self.error {
             stderr::eprint_message(format_args!("pando: {error:#}"));

@@ -13,9 +13,9 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, output, stderr};
 
-/// How long a broken stream is begun again before the command gives up: several elections.
+/// The command gives up after trying to reopen a broken stream for this long. That allows for several elections.
 const RECONNECT_LIMIT: Duration = Duration::from_secs(30);
-/// Items that have arrived together are printed together, up to so many bytes.
+/// Items that have arrived together are printed together, up to this many bytes.
 const PRINTED_AT_ONCE: usize = 64 << 10;
 /// A stream that lasts so long was working, even if it had nothing to send.
 const WORKING: Duration = Duration::from_secs(10);

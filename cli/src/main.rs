@@ -1,13 +1,14 @@
 //! The `pando` program: the command line of a cluster.
 //!
 //! ```text
-//!   arguments ──► commands/<verb>.rs ──► connection ──QUIC, mTLS──► a node
+//!   arguments ──► commands/<name>.rs ──► connection ──QUIC, mTLS──► a node
 //!                     │        └──────── context: which cluster, as whom
 //!                     ▼
 //!                  output: data to standard output, the rest to standard error; exit: 0 to 4
 //! ```
 //!
-//! It decides nothing about trees: rules live in the cluster, and what is shown here was computed there.
+//! This program makes no decisions about trees. The cluster applies the rules, and computes the reports that are shown
+//! here.
 
 mod advice;
 mod arguments;

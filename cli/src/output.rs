@@ -1,4 +1,4 @@
-//! What a person or program reads: data to standard output, everything else to standard error.
+//! Writes the output of a command. Data goes to standard output, and everything else to standard error.
 //!
 //! [`emit`] and `eprint_message` remove what would control a terminal. Tables and [`Style::paint`] also keep text in one line.
 //! If you format text from a child or a message into a line yourself, pass it through [`safe_text::one_line`].

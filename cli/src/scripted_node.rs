@@ -1,4 +1,4 @@
-//! For tests: nodes that speak the real protocol over real connections, and answer what the test says.
+//! Fake nodes for tests. They use the real protocol over real connections, and give the answers of a script.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ pub struct ScriptedCluster {
 }
 
 impl ScriptedCluster {
-    /// Starts so many nodes.
+    /// Starts this many nodes.
     pub fn start(nodes: usize, script: impl Fn(Call, usize) -> ScriptedAnswer + Send + Sync + 'static) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create_or_load(&folder.path().join("ca"), "grove").unwrap();

@@ -1,5 +1,5 @@
-//! The way by which `pando send` and `pando ask` reach a mailbox: through the cluster's API, or inside a child through its
-//! own node.
+//! Sends the messages of `pando send` and `pando ask`. It uses the cluster's API, or inside a child the socket of the
+//! child's node.
 
 use pando_protocol::child::{Accepted, ErrorKind, NodeClient, SendError};
 use pando_protocol::ids::Path;

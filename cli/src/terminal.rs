@@ -1,4 +1,4 @@
-//! A terminal in front of a person: its size, one line of progress, and a picture that is redrawn in place.
+//! Helpers for an interactive terminal: its size, a progress line, and a picture that is redrawn in place.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;

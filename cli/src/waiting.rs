@@ -1,4 +1,4 @@
-//! Waiting for something to become true in the cluster: short questions, a bound, and a line of progress.
+//! Polls the cluster until a condition holds or a time limit passes, and shows a progress line meanwhile.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::terminal::ProgressLine;
 /// Pause between two questions: short beside what a person notices, long beside what an answer costs.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The first look may take this long even where the limit is shorter: a limit of zero asks how it is now.
+/// The first poll may take this long even if the limit is shorter, so that a limit of zero checks the current state.
 const FIRST_POLL_LIMIT: Duration = Duration::from_secs(1);
 
 /// Without a terminal, the first line of progress is printed after this time. The pauses then double.
@@ -33,7 +33,7 @@ pub enum WaitProgress<T> {
     NotYet(String),
     /// Like `NotYet`, but the cluster works on it under its own deadline, so the limit begins again.
     UnderWay(String),
-    /// Nobody with authority answered; what came instead.
+    /// No leader has confirmed the answer. The text says what came instead.
     Unsure(String),
 }
 

@@ -1,11 +1,11 @@
 //! The id of this node's cluster: how a cluster gets one, and how the data folder keeps it.
 //!
 //! ```text
-//!   leader ── Command::Identify ──► state of each voter ──┬──► card ──► file `cluster.id`
-//!   card of a voter ────────────► any other node ─────────┘
+//!   leader ── Command::Identify ──► state of each voter ──┬──► own handshake ──► file `cluster.id`
+//!   handshake of a voter ─────────► any other node ───────┘
 //! ```
 //!
-//! [`pando_node_host::transport::affiliation`] compares the cards of two nodes.
+//! [`pando_node_host::transport::affiliation`] compares the ids in the handshakes of two nodes.
 
 use std::io;
 use std::path::Path;
@@ -33,7 +33,7 @@ const WRITE_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before the leader proposes an id again.
 const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 
-/// Fills in this node's card from its flags and its data folder. Call it before the node dials or accepts.
+/// Fills in this node's handshake from its flags and its data folder. Call it before the node dials or accepts.
 ///
 /// Fails if another cluster has superseded the cluster of this folder.
 #[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
@@ -58,7 +58,7 @@ pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -
     Ok(())
 }
 
-/// Keeps the members on this node's card current, and saves its cluster id.
+/// Keeps the members in this node's handshake current, and saves its cluster id.
 pub fn keep(affiliation: Affiliation, directory: &Directory, disk: Disk) -> impl Future<Output = ()> + use<> {
     let (mut known, mut card, mut saved) = (directory.watch(), affiliation.watch(), affiliation.id());
     let show_members = async move {
@@ -80,7 +80,7 @@ pub fn keep(affiliation: Affiliation, directory: &Directory, disk: Disk) -> impl
     async move { _ = tokio::join!(show_members, save_id) }
 }
 
-/// Runs on a voter. It takes the id from the state, and shows on the card whether a leader confirms that state.
+/// Runs on a voter. It takes the id from the state, and shows in the handshake whether a leader confirms that state.
 pub async fn follow_state(affiliation: Affiliation, control: Control, freshness: FreshnessTracker) {
     let take_id = async {
         let id = identify(&control).await;

@@ -1,4 +1,5 @@
-//! Configuration: from flags and environment, merged and checked once at start. Parts receive values, not this.
+//! The configuration of a node. Flags and variables are merged and checked once at the start. The parts of the node
+//! receive only the values that they need.
 
 pub mod environment;
 mod values;
@@ -179,13 +180,13 @@ impl Times {
 pub struct Config {
     /// Its name.
     pub name: NodeName,
-    /// Where it keeps everything.
+    /// The data folder.
     pub data: PathBuf,
     /// Its certificate and key.
     pub identity: PathBuf,
-    /// Where it listens.
+    /// The address on which the node listens.
     pub listen: SocketAddr,
-    /// Where others reach it.
+    /// The address at which other nodes reach this one.
     pub advertise: String,
     /// The voters with which the cluster begins, or some of those that there are.
     pub voters: BTreeMap<NodeName, String>,
@@ -199,7 +200,7 @@ pub struct Config {
     pub log_bytes: u64,
     /// The bytes of memory that it may use. With `None` only the limits of the system count.
     pub memory_limit: Option<u64>,
-    /// Where metrics and health are served; `None`: nowhere.
+    /// The address for metrics and health, if any.
     pub http: Option<SocketAddr>,
     /// The HTTP port with TLS, if there is one.
     pub https: Option<HttpsConfig>,
@@ -207,9 +208,9 @@ pub struct Config {
     pub private_metrics: bool,
     /// The requests per second that one address may make over HTTP.
     pub http_rate: u32,
-    /// Where DNS queries are answered; `None`: nowhere.
+    /// The address for DNS queries, if any.
     pub dns: Option<SocketAddr>,
-    /// Where its traces go; `None`: none are made.
+    /// The collector of traces. Without one, the node makes no traces.
     pub collector: Option<Collector>,
     /// Whether it ends with its standard input.
     pub exit_with_stdin: bool,
@@ -229,12 +230,12 @@ impl Config {
         self.rules.min(self.hold_rules.unwrap_or(u32::MAX))
     }
 
-    /// Whether it has a control plane: as a voter from the beginning, or as one that waits to be added.
+    /// Whether the node has a control plane, because it is an initial voter or waits to be added as one.
     pub fn takes_part(&self) -> bool {
         self.joins || self.voters.contains_key(&self.name)
     }
 
-    /// Says so if the node listens only on IPv4, but has to use an IPv6 address.
+    /// Returns a warning if the node listens only on IPv4, but has to use an IPv6 address.
     pub fn family_warning(&self) -> Option<String> {
         let mut addresses = std::iter::once(&self.advertise).chain(self.voters.values());
         let unusable = addresses.find(|address| self.listen.is_ipv4() && address.starts_with('['))?;

@@ -1,7 +1,7 @@
-//! Golden bytes of what only nodes send and keep: Raft's messages, calls between nodes, and the files of a data
-//! folder, in `node/tests/fixtures/golden`. What clients and the state hold too stands in the test `wire`.
+//! Golden bytes of the data that only nodes send and store: Raft's messages, calls between nodes, and the files of a
+//! data folder. They are in `node/tests/fixtures/golden`. The test `wire` covers the types of clients and of the state.
 //!
-//! The files of a folder are compared whole, and then the golden ones are opened as a node opens them.
+//! The test compares the files of a data folder byte for byte, and then opens the golden files as a node would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

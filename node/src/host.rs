@@ -1,4 +1,5 @@
-//! What a node needs from the operating system, beside threads and sockets. A simulator brings its own.
+//! The services that a node needs from the operating system, apart from threads and sockets. The simulator has its own
+//! implementation.
 
 use std::io;
 use std::path::Path;

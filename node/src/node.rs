@@ -97,7 +97,7 @@ impl StartedNode {
             );
             tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
-        // Played children have no processes that could connect.
+        // Simulated children have no processes that could connect.
         let node_socket = pando_node_host::played::surroundings().is_none().then(NodeSocket::open).transpose();
         let node_socket = node_socket.context("cannot open the socket through which children send")?;
         let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
@@ -122,7 +122,7 @@ impl StartedNode {
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
-        // Played children use no memory or CPU, and nobody looks at the plots of a simulation.
+        // Simulated children use no memory or CPU, and a simulation needs no plots.
         if pando_node_host::played::surroundings().is_none() {
             let counts = resources.service_counts.clone();
             let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();

@@ -1,4 +1,4 @@
-//! What the `pando-node` program does, by its first word.
+//! Dispatches the subcommands of `pando-node`.
 #![expect(clippy::disallowed_methods, reason = "before a node starts, and after it has ended")]
 
 mod backup;
@@ -21,7 +21,7 @@ use tracing::Level;
 use crate::config::{Arguments, Config, environment};
 use crate::{host, logging, node, systemd};
 
-/// Whoever supervises a node starts it again when it ends with this.
+/// The exit code after which a service manager should start the node again.
 const START_AGAIN: u8 = 70;
 const USAGE: u8 = 2;
 /// A service ends with this if it has no certificate. Starting it again would not help.

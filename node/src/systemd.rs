@@ -1,4 +1,4 @@
-//! What a node does only as a systemd service with `Type=notify`.
+//! Reports readiness, status and watchdog pings to systemd, if the node is a service with `Type=notify`.
 
 use std::fs::File;
 use std::io;

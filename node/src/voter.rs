@@ -61,7 +61,7 @@ impl ControlPlane {
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
         let VoterStorage { log, snapshots, published, events, instruments, election } = storage;
-        // Between two heartbeats of a quiet leader nobody answers anything.
+        // No follower answers between two heartbeats of an idle leader.
         let is_followed = leadership::is_followed(&raft, config.times.heartbeat * 2);
         let (control, ends) = Control::new(config.name.clone(), published.clone(), events, instruments, is_followed);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
@@ -94,7 +94,7 @@ impl ControlPlane {
             directory.watch(),
             published,
             ends.leadership,
-            // After this the others have elected another one, where they could.
+            // After this time the other voters have elected another leader, if they can.
             config.times.election_max * 2,
             state_ended,
         );
@@ -125,7 +125,7 @@ impl ControlPlane {
                 why.unwrap_or_else(|| "its watch has ended".into())
             }
             Some(ended) = tasks.join_next() => match ended {
-                // Where Raft has ended, its tasks may notice before the reason is told.
+                // If Raft has ended, its tasks may notice that before the reason is reported.
                 Ok(()) => match tokio::time::timeout(REASON_LIMIT, reason.wait_for(Option::is_some)).await {
                     Ok(Ok(why)) => why.clone().unwrap_or_default(),
                     _ => "one of its tasks has ended".into(),
@@ -295,7 +295,8 @@ fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
     }
 }
 
-/// The tasks whose end is the end of the process: what follows Raft's core, the beginning of the cluster, and the bounds of the log.
+/// Runs the tasks whose failure ends the process. They follow Raft's core, bootstrap the cluster and limit the size of
+/// the log.
 async fn run_vital_tasks(
     raft: Raft,
     peers: Peers,
@@ -342,12 +343,12 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) 
 
 /// A member has this long to say how much it can hold.
 const CAPACITY_LIMIT: Duration = Duration::from_secs(1);
-/// The only configured voter listens this long for a cluster that exists before it begins one: members dial several times in
-/// it.
+/// The only configured voter waits this long for an existing cluster before it begins a new one. Members dial it
+/// several times within this time.
 const DISCOVERY_TIME: Duration = Duration::from_secs(1);
 /// A transfer has this long to come true.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
-/// The reason for the end of a task is told within this.
+/// The time within which a task that has ended reports its reason.
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 /// Raft and its tasks have this long to end.
 const END_LIMIT: Duration = Duration::from_secs(3);

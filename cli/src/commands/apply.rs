@@ -1,4 +1,4 @@
-//! `pando apply`: makes a tree what its spec file says.
+//! `pando apply`: creates or updates a tree from its spec file.
 
 use std::time::Duration;
 

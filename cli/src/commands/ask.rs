@@ -1,4 +1,4 @@
-//! `pando ask`: sends a message, and waits for the reply of whoever handles it.
+//! `pando ask`: sends a message, and waits for the worker's reply.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -167,7 +167,7 @@ pub fn print(reply: &Payload) -> Result<(), Failure> {
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two looks in the long run: short beside what a person notices.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// The first look may take this long even where the limit is shorter.
+/// The first poll may take this long even if the limit is shorter.
 const FIRST_POLL_LIMIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

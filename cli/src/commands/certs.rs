@@ -1,4 +1,4 @@
-//! `pando certs`: a cluster's own CA, and the certificates of its nodes and of whoever asks them.
+//! `pando certs`: creates a cluster's CA, and the certificates of its nodes and clients.
 
 mod running;
 
@@ -190,7 +190,7 @@ fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Result<(), Failu
     Ok(())
 }
 
-/// The folders beside the CA's, and in it, that hold a certificate of this CA; in order of name. Others are nobody's business.
+/// The folders next to and inside the CA's folder that hold a certificate of this CA, sorted by name.
 fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure> {
     let ca = std::path::absolute(ca).map_err(Failure::failed)?;
     let mut found = Vec::new();

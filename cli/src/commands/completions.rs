@@ -1,4 +1,4 @@
-//! `pando completions`: what a shell needs to complete commands of `pando`.
+//! `pando completions`: prints the completion script for a shell.
 
 use clap::{Args, Command, ValueEnum};
 use clap_complete::Shell;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
     use crate::arguments::CommandLine;
 
-    /// Every verb, and every verb below one.
+    /// The names of all subcommands, including nested ones.
     fn subcommands(command: &Command) -> Vec<String> {
         let own = |subcommand: &Command| {
             std::iter::once(subcommand.get_name().to_owned()).chain(subcommands(subcommand)).collect::<Vec<_>>()

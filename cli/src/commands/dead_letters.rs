@@ -133,7 +133,7 @@ async fn all(
         let is_last =
             page.value.letters.is_empty() || letters.len() + page.value.letters.len() == page.value.total as usize;
         letters.extend(page.value.letters);
-        // One part that nobody confirmed makes the whole unconfirmed.
+        // If one page is unconfirmed, the whole list is unconfirmed.
         let view = view.get_or_insert(page.view.clone());
         if !page.view.confirmed {
             *view = page.view;

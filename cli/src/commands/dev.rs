@@ -1,13 +1,13 @@
-//! `pando dev`: a whole cluster on this machine, and the way to hurt it.
+//! `pando dev`: runs a whole cluster on this machine, and kills or restarts its nodes on request.
 //!
 //! ```text
 //!   pando dev ──spawns──► pando-node n1, n2, n3 …       each with its own folder, log and certificate
 //!      │  ▲                    │ stdin: a pipe that closes when `pando dev` dies
 //!      │  └── dev.sock ◄── pando dev start n2
-//!      └── orphans: guards of killed nodes fall to it, and none outlives it
+//!      └── orphans: it adopts the guards of killed nodes, and none outlives it
 //! ```
 //!
-//! It supervises nothing on purpose: a node that dies stays dead until it is started by hand.
+//! The command does not restart nodes, on purpose. A dead node stays dead until the user starts it.
 
 mod cluster;
 mod control;
@@ -119,7 +119,7 @@ fn nodes(text: &str) -> Result<u8, String> {
     }
 }
 
-/// A machine of today runs so many without being asked twice.
+/// An ordinary machine runs this many nodes without trouble.
 const MOST_NODES: u64 = 32;
 
 fn voters(text: &str) -> Result<u8, String> {

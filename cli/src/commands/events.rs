@@ -1,4 +1,4 @@
-//! `pando events`: what happened, one line each.
+//! `pando events`: prints the events of the cluster, one per line.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! `pando explain`: why a member is as it is, and what happens next, in plain words.
+//! `pando explain`: explains the state of a member, and what happens next.
 
 use std::fmt::Write;
 
@@ -27,7 +27,7 @@ pub struct ExplainCommand {
 }
 
 impl ExplainCommand {
-    /// Tells it.
+    /// Prints the explanation.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
         let read = with(target, async |connection| connection.explain(path, reading.freshness()).await).await?;
@@ -66,7 +66,7 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
     text
 }
 
-/// What it is, where it runs, and how that is judged.
+/// The first line: the kind of the member, its node and its verdict.
 fn headline(row: &TreeRow, colour: bool) -> String {
     let kind = match row.kind {
         Kind::Supervisor => "supervisor",

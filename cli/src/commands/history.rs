@@ -33,7 +33,7 @@ impl HistoryCommand {
     }
 }
 
-/// The last so many lines of standard error are shown here; `explain` and JSON have all that is kept.
+/// The number of last lines of standard error that are shown here. `explain` and JSON show all stored lines.
 const STDERR_LINES: usize = 3;
 
 fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {

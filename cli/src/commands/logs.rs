@@ -1,4 +1,4 @@
-//! `pando logs`: what children wrote, on every node that ran them.
+//! `pando logs`: prints the output of children from every node that ran them.
 
 use std::cell::RefCell;
 use std::io::{self, IsTerminal};

@@ -1,4 +1,4 @@
-//! `pando mailbox`: what stands in mailboxes, what became of it, and who works on it.
+//! `pando mailbox`: shows mailboxes with their messages and workers, and pauses or purges them.
 
 mod messages;
 pub mod rows;

@@ -1,4 +1,4 @@
-//! The verbs, one file each: what they are told, and what they do.
+//! The subcommands. Each has one file with its flags and its implementation.
 
 pub mod apply;
 pub mod ask;

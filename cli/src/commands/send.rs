@@ -1,8 +1,8 @@
 //! `pando send`: puts messages into a mailbox.
 //!
 //! ```text
-//!   TEXT, --file   what ──► one request
-//!   --lines        lines ──► bulk: batches, several under way ──► taken: what to say of it
+//!   TEXT, --file   content ──► one request
+//!   --lines        lines ──► bulk: several batches in flight ──► tally: the summary
 //! ```
 
 mod bulk;

@@ -1,4 +1,4 @@
-//! `pando status`: the cluster in a glance.
+//! `pando status`: shows a summary of the cluster.
 
 use clap::Args;
 use pando_protocol::json::{ClusterJson, StatusJson, weakest};

@@ -1,12 +1,12 @@
-//! `pando top`: the cluster live on a terminal, and keys for what an operator does most.
+//! `pando top`: a live view of the cluster in a terminal, with keys for the most common operations.
 //!
 //! ```text
-//!   terminal ── keys ──► model ◄── news ── asking ──QUIC──► cluster
-//!            ◄── view ────┘ └── what is open, what to do ──►┘
+//!   terminal ── keys ──► model ◄── updates ── polling ──QUIC──► cluster
+//!            ◄── view ────┘ └── operations ─────►┘
 //! ```
 //!
-//! The model decides, the view draws, both without a clock and without IO; `screen` feeds them. It shows what the other verbs show,
-//! in their words.
+//! The model holds the state and the view draws it. Neither uses a clock or I/O, and `screen` feeds both. The view uses
+//! the same terms as the other subcommands.
 
 mod keys;
 mod layout;
@@ -48,7 +48,7 @@ pub struct TopCommand {
 }
 
 impl TopCommand {
-    /// Shows it until it is told to quit.
+    /// Runs the live view until the user quits.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, stale } = self;
         if !terminal::can_be_drawn_on() {

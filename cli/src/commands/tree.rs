@@ -1,20 +1,19 @@
-//! `pando tree`: the face of the program.
+//! `pando tree`: shows the trees with the state of each member.
 
 mod rows;
 mod watch;
 
 use clap::Args;
 use pando_protocol::ids::Path;
+#[cfg(test)]
+pub use rows::tests;
+pub use rows::{HEADINGS, cells, mailbox_depth, state_name, stems, verdict_name};
 
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::OutputFormat;
 use crate::{output, values};
-
-#[cfg(test)]
-pub use rows::tests;
-pub use rows::{HEADINGS, cells, mailbox_depth, state_name, stems, verdict_name};
 
 /// Shows the trees, with the state, node, uptime and health of each child
 #[derive(Debug, Args)]

@@ -1,4 +1,5 @@
-//! `pando work`: a worker that runs a command for each message, so that anything that reads its input can be one.
+//! `pando work`: a worker that runs a command for each message. Any program that reads standard input can thus handle
+//! messages.
 //!
 //! ```text
 //!   node ── message ──► pando work ── payload ──► command

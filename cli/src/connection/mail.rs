@@ -1,4 +1,4 @@
-//! What is asked of mailboxes.
+//! The calls about mailboxes and their messages.
 
 use std::time::Duration;
 
@@ -145,7 +145,7 @@ impl Connection {
         let take = |found| if let Found::Asked(asked) = found { Some(asked) } else { None };
         let by = self.client.name().clone();
         let read = self.read(Query::Asked { of, number, by }, Freshness::Linearizable, take).await?;
-        // Whoever answers without a leader may not know the message yet.
+        // A node that answers without a leader may not know the message yet.
         if read.view.confirmed {
             Ok(read.value)
         } else {

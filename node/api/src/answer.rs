@@ -22,7 +22,7 @@ use crate::read_queue::Busy;
 
 /// A request that is arriving may stand still for this long.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(10);
-/// A request is held about so many times on its way into the log.
+/// A request is held about this many times on its way into the log.
 const REQUEST_COPIES: u64 = 3;
 /// What a request takes in memory whatever its size.
 const REQUEST_OVERHEAD: u64 = 8 << 10;
@@ -93,7 +93,7 @@ impl Api {
         })
     }
 
-    /// Reserves the memory for a request of so many bytes. A transport does this before it reads the request.
+    /// Reserves the memory for a request of this many bytes. A transport does this before it reads the request.
     pub fn reserve_request(&self, length: usize) -> Result<Reserved, Rejection> {
         let share = if length > LARGE { Share::LargeRequests } else { Share::SmallRequests };
         let reserved = self.memory.reserve(share, length as u64 * REQUEST_COPIES + REQUEST_OVERHEAD);

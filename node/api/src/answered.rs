@@ -1,4 +1,5 @@
-//! The forms in which a call is answered. A transport that speaks the codec passes bytes on, and any other decodes them.
+//! The forms of an answer. A transport that uses Pando's codec passes encoded answers on, and other transports decode
+//! them.
 
 use bytes::Bytes;
 use pando_node_host::memory::Reserved;

@@ -1,4 +1,5 @@
-//! Streams a backup from this voter's state: after it has caught up with the leader, or with its whole log if there is none.
+//! Streams a backup from this voter's state. The voter first catches up with the leader. If there is no leader, it
+//! applies its whole log instead.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,7 +25,7 @@ use crate::read_queue::Busy;
 
 /// A backup keeps an old state in memory. So a node sends only one at a time, and gives up on a client that stalls.
 const RECORD_LIMIT: Duration = Duration::from_secs(60);
-/// Ending a run copies its member. That takes as much memory as so many rows of a report.
+/// Ending a run copies its member, which takes as much memory as this many rows of a report.
 const ROWS_A_MEMBER: u64 = 8;
 const NOT_CONFIRMED: &str = "no leader confirms that this state is current; if the majority is lost for good, use \
                              `pando cluster snapshot save --stale`";

@@ -1,4 +1,4 @@
-//! Who makes a call, and how the holder of a token is recognized.
+//! Identifies the caller of a request by its certificate or token.
 
 use std::fmt;
 use std::sync::Arc;

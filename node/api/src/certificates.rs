@@ -21,7 +21,7 @@ const COPY_KEPT_FOR: Duration = Duration::from_secs(2);
 /// A node has this long to store a certificate and to begin using it.
 const RENEWAL_LIMIT: Duration = Duration::from_secs(9);
 
-/// The revocations that a node without the state has heard of, and when it last heard.
+/// The revocations that a node without the state has fetched, and the time of the last fetch.
 #[derive(Debug, Default)]
 pub struct KnownRevocations(Mutex<(Option<Instant>, BTreeMap<NodeName, u64>)>);
 

@@ -1,4 +1,4 @@
-//! Keeps the view of `freshness` current: has the leader prove itself, and remembers that for a moment.
+//! Checks regularly that a leader confirms this voter's state, and caches the result briefly for `freshness`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use super::Api;
 use super::forward::Forwarded;
 
-/// What was found serves everyone who asks within this time, so that probes cost nothing however many they are.
+/// A result is reused for this long, so that any number of health probes costs little.
 const REUSE: Duration = Duration::from_millis(300);
-/// A leader that does not prove itself in this time is none: probes usually wait for a second.
+/// The leader has this long to prove its leadership. Health probes usually wait for a second.
 const LIMIT: Duration = Duration::from_millis(900);
-/// Asked so often when nobody else asks, so that the age of a view is true also where nobody looked when it began.
+/// The interval of checks if no caller asks. They keep the age of the view accurate when an outage begins unobserved.
 const UNASKED: Duration = Duration::from_secs(1);
 /// While the beats of this node are answered promptly, they show that a leader has a majority. Then the node asks only this often.
 const UNASKED_WHILE_LEASED: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ impl Api {
                 });
             }
             let view = seen.borrow().clone();
-            // Those that came meanwhile, too. Whoever gave up is no concern.
+            // Also answer the callers that have arrived meanwhile. Some of them may have given up.
             let mut next = question;
             while let Some(question) = next {
                 _ = question.send(view.clone());
@@ -72,7 +72,8 @@ impl Api {
         }
     }
 
-    /// The leader, once it proved that it leads and this node has applied all that was committed before.
+    /// Returns the leader once it has proved its leadership and this node has applied all entries committed before
+    /// that.
     async fn confirm(&self, control: &Control, end: Instant) -> Option<NodeName> {
         let call = Call::Read { query: Query::Cluster, freshness: Freshness::Linearizable };
         let limit = end.saturating_duration_since(Instant::now());

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 /// A file that no spec names stays for this long, because its spec may be on the way.
 const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);
-/// The shortest time between two looks at the state, however busy the log is.
+/// The shortest time between two reads of the state, however busy the log is.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The longest pause between two tries to copy a missing file.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);

@@ -236,7 +236,7 @@ impl Api {
     }
 }
 
-/// What some nodes said about files.
+/// The files that each of the asked nodes has.
 struct FileHolders {
     asked: usize,
     has: BTreeMap<NodeName, BTreeSet<Checksum>>,

@@ -1,4 +1,5 @@
-//! The leader has the files of a child fetched at its next node, and tells the rules when they have arrived.
+//! Before a planned move, the leader asks the child's next node to fetch its files, and records their arrival in the
+//! log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 
 use super::Api;
 
-/// The shortest time between two looks at the state, however busy the log is.
+/// The shortest time between two reads of the state, however busy the log is.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The questions to nodes that are open at the same time.
 const AT_ONCE: usize = 16;

@@ -1,4 +1,4 @@
-//! To the leader, here or over there, until it answers or time is up.
+//! Sends a call to the leader, which may be this node, and retries until it answers or the time is over.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,19 +16,20 @@ use super::{Api, transfer, versions};
 pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(4);
 /// The longest time for a change on slow disks or thin links. The leader gives up much sooner if the log stalls.
 pub(super) const LONGEST_CHANGE: Duration = Duration::from_secs(600);
-/// Between two tries where nothing else is to be waited for.
+/// The pause between two tries if there is no event to wait for.
 const PAUSE: Duration = Duration::from_millis(10);
-/// What is asked of the cluster itself (a transfer, a change of members) has this long, leadership that moves on the way
-/// included. `pando` waits 10 s for an answer, of which it may need 3 s to find a node that gives one.
+/// The time for a transfer of leadership or a change of members, including any change of leader. `pando` waits 10 s for
+/// an answer, and may need 3 s of that to find a node.
 pub(super) const OPERATION_LIMIT: Duration = Duration::from_secs(6);
-/// Of that a leader has this long to be found, as for a read: the client asks another node then, which may know one.
+/// The part of that time in which a leader must be found, as for a read. The client then asks another node, which may
+/// know one.
 pub(super) const OPERATION_SEARCH: Duration = Duration::from_secs(2);
 
 /// What became of a call that only the leader can answer.
 pub(super) enum Forwarded {
     /// The leader answered.
     Answered(Answer),
-    /// Nobody did in time. Whether the call ever reached a leader, and what was seen last.
+    /// No leader answered in time. `was_sent` says whether the call may have reached one.
     TimedOut { was_sent: bool, waited: Duration, last_seen: String },
 }
 
@@ -45,7 +46,7 @@ impl Forwarded {
 
 /// What became of a call on the node that should lead.
 pub(super) enum LeaderOutcome {
-    /// It is answered.
+    /// The leader answered.
     Answered(Answer),
     /// This node does not lead, and did nothing.
     NotLeader,
@@ -71,8 +72,8 @@ impl Api {
         self.to_leader(control, &call, OPERATION_SEARCH, OPERATION_LIMIT).await.into_answer()
     }
 
-    /// Has the leader answer `call`, wherever it is: tried again with each new leader until `limit`, so only for calls that
-    /// may be applied again. Given up after `search` already where it was sent to nobody.
+    /// Has the leader answer `call`. It retries with each new leader until `limit`, so the call must be safe to repeat.
+    /// If the call was never sent, it gives up after `search`.
     pub(super) async fn to_leader(
         &self,
         control: &Control,
@@ -159,7 +160,8 @@ impl Api {
         }
     }
 
-    /// Answers another node that takes this one for the leader. Whoever asked has given up after the limit, and tries again.
+    /// Answers a call that another node has forwarded to this one as the leader. After the limit, that node has given
+    /// up and tries again.
     pub(super) async fn lead_for_another(&self, call: Call) -> PeerAnswer {
         match tokio::time::timeout(try_limit(&call, WRITE_LIMIT), self.lead(call)).await {
             Ok(LeaderOutcome::Answered(answer)) => PeerAnswer::Led(answer),
@@ -185,7 +187,7 @@ impl Api {
             Call::Read { query, .. } => Box::pin(self.read_here(control, query)).await,
             Call::Transfer { to } => LeaderOutcome::Answered(Box::pin(self.transfer_here(control, to)).await),
             Call::Members(change) => Box::pin(self.change_members_here(control, change)).await,
-            // Each is asked for by itself.
+            // Each of these writes is forwarded separately.
             Call::Writes(_) => LeaderOutcome::NotLeader,
             Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => LeaderOutcome::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => LeaderOutcome::NotLeader,
@@ -199,13 +201,13 @@ fn try_limit(call: &Call, otherwise: Duration) -> Duration {
     if matches!(call, Call::Write(_) | Call::Members(_)) { LONGEST_CHANGE } else { otherwise }
 }
 
-/// Reads need a proof that begins after they came. A write without any would be kept by a leader that lost its majority, and
-/// nobody could tell what became of it.
+/// A read needs a proof of leadership that begins after it arrived. A write needs a recent one. Otherwise a leader
+/// without a majority would append the write, and its outcome would be unknown.
 fn urgency(call: &Call) -> Urgency {
     if matches!(call, Call::Write(_)) { Urgency::OfLate } else { Urgency::Now }
 }
 
-/// What a client is told when no leader was found.
+/// The refusal for a client if no leader was found.
 pub(super) fn no_leader(waited: Duration, last_seen: &str) -> Rejection {
     let why = format!(
         "{last_seen}; a majority of the voters must be up: `pando cluster status --stale` shows what this node knows"

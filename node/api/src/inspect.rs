@@ -1,4 +1,4 @@
-//! Lets the web page make its own reports from the state, with the permissions, freshness and queue of any long read.
+//! Gives the web page access to the state. The permissions, freshness and queue of long reads apply.
 
 use futures_util::future::BoxFuture;
 use pando_node_consensus::control::Control;
@@ -11,7 +11,7 @@ use pando_supervision::Cluster;
 use super::read::as_of_now;
 use super::{Api, Caller, reports, token_troubles};
 
-/// Access to the state of this voter. Whoever holds it must show a caller only what lies within its path.
+/// Access to the state of this voter. Its user must show a caller only the members within the caller's path.
 pub struct Inspection<'a> {
     api: &'a Api,
     control: &'a Control,

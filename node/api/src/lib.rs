@@ -1,14 +1,14 @@
-//! Answers clients, on whichever node they ask.
+//! Answers the calls of clients on any node.
 //!
 //! ```text
-//!   QUIC, HTTP ─► answer ─ permissions ─┬─ write ──► the leader: here, or over there     ──► proposer
-//!                                       ├─ read  ──► the leader's state after a proof, or ours, labelled
+//!   QUIC, HTTP ─► answer ─ permissions ─┬─ write ──► the leader, local or remote ──► proposer
+//!                                       ├─ read  ──► the leader's state after a proof, or this node's with its age
 //!                                       ├─ events, logs: streams
 //!                                       └─ kill, transfer, members
-//!   one that is no voter, or has not applied its log yet, holds no state, or an old one: it passes the call on to a voter
 //! ```
 //!
-//! Decides nothing about supervision; the rules do.
+//! A node that is not a voter, or has not applied its log yet, has no current state. It relays the call to a voter.
+//! This crate makes no decisions about supervision, which belong to the rules.
 //!
 //! The functions that other crates call return a boxed future. The compiler builds an `async fn` again in each crate that awaits it,
 //! and with it all that it awaits.
@@ -139,9 +139,9 @@ impl Api {
         Rejection::Busy { node: self.own.clone(), why }
     }
 
-    /// Whether this node answers from its own state: it is a voter, and has a membership applied. One that is no voter holds
-    /// no state, or one that may be old for good. One that knows no members yet, because its folder is new or its log is not
-    /// applied, has an empty state that says nothing of the cluster.
+    /// Whether this node answers from its own state, because it is a voter and has applied a membership. Any other node
+    /// has no state, or one that is no longer updated. A node with a new folder or an unapplied log has only an empty
+    /// state.
     pub fn holds_state(&self) -> bool {
         self.control.as_ref().is_some_and(|control| {
             control.votes() && control.published.borrow().membership.membership().voter_ids().next().is_some()
@@ -153,8 +153,8 @@ impl Api {
         !self.holds_state() || self.troubles.detours.is_leader_indirect()
     }
 
-    /// Whether a node belongs to the cluster: a voter or learner, or one that has or had a session and was not removed. An agent
-    /// knows the members only.
+    /// Whether a node belongs to the cluster. That holds for voters and learners, and for nodes that have or had a
+    /// session and were not removed. An agent knows only the voters and learners.
     pub fn knows(&self, node: &NodeName) -> bool {
         let has_session = |control: &Control| control.published.borrow().cluster.nodes.contains_key(node);
         self.directory.knows(node) || self.control.as_ref().is_some_and(has_session)

@@ -23,7 +23,7 @@ use super::Api;
 
 /// A dead node delays an answer by this much, until its session has ended.
 pub(super) const NODE_LIMIT: Duration = Duration::from_millis(400);
-/// One answer asks at most so many nodes, because each may cost a new connection.
+/// One answer asks at most this many nodes, because each may cost a new connection.
 const MOST_NODES: usize = 64;
 /// Large reports share one round of questions for this long.
 const SHARED_FOR: Duration = Duration::from_secs(1);

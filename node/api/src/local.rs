@@ -1,4 +1,4 @@
-//! What this node can be asked about what runs on it: signals and logs.
+//! Sends signals to the children of this node, and reads their logs and status.
 
 use std::io;
 

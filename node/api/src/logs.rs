@@ -1,4 +1,4 @@
-//! Streams what children wrote, from every node that may have run them.
+//! Streams the output of children from every node that may have run them.
 //!
 //! ```text
 //!   this node's files ── blocks ──┐

@@ -1,4 +1,4 @@
-//! The mailboxes that stand still because of other mailboxes or of dead letters, for `pando status`.
+//! Finds the mailboxes that are blocked by other mailboxes or by dead letters, for `pando status`.
 
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};

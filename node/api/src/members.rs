@@ -1,4 +1,4 @@
-//! Who takes part in Raft, changed by the leader, wherever that is.
+//! Adds, promotes and removes members of the Raft group. This runs on the leader.
 
 use pando_node_consensus::control::{Control, NotChanged};
 use pando_protocol::message::{MemberChange, MembersChanged, Reply};

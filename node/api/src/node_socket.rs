@@ -5,7 +5,7 @@
 //!                      └──► asking ◄── replies: the leader says when a message has ended
 //! ```
 //!
-//! The secret of a run says which child speaks. The rules decide which mailboxes that child may use.
+//! The secret of a run identifies the child. The rules decide which mailboxes that child may use.
 
 mod asking;
 mod connection;

@@ -1,16 +1,16 @@
-//! Who may open which channel, and who may ask what: the one place that decides it, for every stream and every request.
+//! Decides which role may open which channel and make which call. Every stream and request is checked here.
 //!
 //! | role | may |
 //! | --- | --- |
-//! | `node` | once it has joined, everything; it alone may open what is between nodes |
+//! | `node` | do everything once it has joined; only nodes may open the channels between nodes |
 //! | `admin` | ask for everything |
-//! | `operator` | read, and start, stop, scale, signal and move what is there; pause and redrive |
+//! | `operator` | read, and start, stop, scale, signal and move existing members; pause and redrive |
 //! | `viewer` | read: trees, nodes, reasons, history, events, logs, mailboxes, dead letters |
 //! | `producer` | put messages into mailboxes, and wait for the replies to its own |
 //!
-//! The node that a client is connected to decides; whoever it passes the request on to is asked by a *node* and does not decide
-//! again. Nothing is gained by telling it the client's role: it would have that word from the same node, and a node may write
-//! into the log whatever it likes. A viewer cannot get round its node, because it may open no other channel than a client's.
+//! Only the node that the client is connected to checks its role. If that node forwards the request, the next node sees
+//! the role `node`. Forwarding the client's role would add no safety, because a node may write anything into the log. A
+//! viewer cannot bypass the check, because it may open only the channels for clients.
 
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::files::FileCall;
@@ -24,10 +24,10 @@ use pando_protocol::token::TokenRefusal;
 
 use super::Caller;
 
-/// What a request does.
+/// The kind of access that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Access {
-    /// It looks at something, and leaves it as it is.
+    /// It reads something, and changes nothing.
     Read,
     /// It puts messages into a mailbox, or asks what became of one.
     Produce,
@@ -188,7 +188,7 @@ fn changed_path(change: &Change) -> Option<Path> {
     }
 }
 
-/// In whose names replies are asked for.
+/// The client names under which the call asks for replies.
 fn asks_as(call: &Call) -> Vec<&NodeName> {
     match call {
         Call::Write(_) | Call::Writes(_) => call.writes().iter().filter_map(asker).collect(),
@@ -228,13 +228,13 @@ fn sends_outside<'s>(spec: &'s SupervisorSpec, within: &Path) -> Option<&'s Path
     })
 }
 
-/// What a node is told whose certificate is good, and of which the cluster knows nothing: it never had a session, or was removed.
+/// The refusal for a node that has a valid certificate, but never had a session or was removed.
 pub(super) fn unknown_node(node: &NodeName) -> Rejection {
     let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
     Rejection::Forbidden { needed, yours: Role::Node.as_str().to_owned() }
 }
 
-// Exhaustive to the last level: whoever adds a request decides here who may ask it, before it builds again.
+// The match has no wildcard, so a new request does not compile until it has a permission.
 fn access_for_call(call: &Call) -> Access {
     match call {
         Call::Read { query, freshness: _ } => match query {
@@ -270,7 +270,7 @@ fn access_for_call(call: &Call) -> Access {
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Access::Administer,
-        // Whoever reads the output takes it away from the client of the task.
+        // Reading the output takes it away from the client of the task.
         Call::Task(_) => Access::Administer,
         Call::Events { .. } | Call::Logs { .. } => Access::Read,
         // A backup contains the secrets in specs.

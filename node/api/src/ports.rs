@@ -1,4 +1,4 @@
-//! Adds what only the nodes know about ports to an answer: the automatic ports, and the addresses that are taken.
+//! Adds to an answer the facts that only the nodes know: the automatic ports, and the service addresses that are taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -131,8 +131,8 @@ async fn check_installed(running: &Build) -> Result<Build, String> {
     Ok(build)
 }
 
-/// The command that started this process, with another verb. The name of the program is resolved again, so it leads to
-/// a replaced file or along a changed link.
+/// The command that started this process, with another subcommand. The name of the program is resolved again, so it
+/// finds a replaced file or follows a changed link.
 fn installed(subcommand: &str) -> Command {
     let mut args = std::env::args_os();
     let mut command = Command::new(args.next().unwrap_or_default());

@@ -1,4 +1,5 @@
-//! Reads: from the leader's state after a proof, or from this node's own, labelled with its age.
+//! Answers reads. The leader answers after it has proved its leadership. Otherwise this node answers from its own
+//! state, and says how old that is.
 
 use std::time::Duration;
 
@@ -59,13 +60,13 @@ impl Api {
         let unanswered = asked.elapsed();
         let mut view = self.view(control, false);
         if freshness == Freshness::Linearizable {
-            // Whoever this node takes for the leader, itself included, did not prove it in all that time.
+            // The supposed leader, which may be this node, has not proved its leadership in all that time.
             view.leader = None;
             if let Found::Cluster(row) = &mut found {
                 row.leader = None;
             }
         }
-        // Nobody has confirmed it for at least so long, whoever this node takes for the leader.
+        // The state has been unconfirmed for at least this long, whichever node seems to lead.
         view.age_ms = view.age_ms.max(u64::try_from(unanswered.as_millis()).unwrap_or(u64::MAX));
         Ok(Reply::Found { found, view })
     }
@@ -125,7 +126,7 @@ impl Api {
         let leadership = control.leadership.borrow().clone();
         let mut age = leadership.without_since.map_or(Duration::ZERO, |since| since.elapsed());
         let mut leader = leadership.leader.map(|leader| leader.name);
-        // A leader that lost its majority takes itself for one, and whoever follows it does too.
+        // A leader that has lost its majority still believes that it leads, and so do its followers.
         let seen = self.freshness.as_ref().map(pando_node_consensus::freshness::FreshnessTracker::seen);
         if let Some(seen) = seen.filter(|seen| !confirmed && seen.leader.is_none()) {
             (age, leader) = (age.max(seen.age()), None);
@@ -143,7 +144,7 @@ impl Api {
 /// idle cluster stamps only every 10 s. It stands still from when no leader is known.
 pub(super) fn as_of_now(control: &Control) -> Cluster {
     let until = control.leadership.borrow().without_since.unwrap_or_else(Instant::now);
-    // Not both at once: whoever holds one and waits for the other may wait for ever behind a writer.
+    // Do not borrow both at once. A reader that holds one and waits for the other may deadlock with a writer.
     let (mut cluster, at) = {
         let published = control.published.borrow();
         (published.cluster.clone(), published.at)

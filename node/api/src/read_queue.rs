@@ -11,7 +11,7 @@ use pando_node_host::threads::Pool;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::timeout;
 
-/// So many different shared reads may wait. A further one is refused at once.
+/// This many different shared reads may wait. A further one is refused at once.
 const MOST_WAITING: usize = 1_024;
 
 /// Why a node cannot answer now.

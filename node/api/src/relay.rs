@@ -1,4 +1,4 @@
-//! The api of a node that holds no state, or none that is kept up: a voter answers.
+//! Relays calls to a voter if this node has no current state of its own.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ const READ_LIMIT: Duration = Duration::from_secs(4);
 /// A voter has this long to answer a change. It gives up much sooner by itself if the log stalls.
 const CHANGE_LIMIT: Duration = super::forward::LONGEST_CHANGE;
 
-/// After this no further voter is asked where one has answered that it finds no leader: the client waits.
+/// If a voter has answered that it finds no leader, no further voter is asked after this time, because the client is
+/// waiting.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
 /// If a voter says within this time that it is busy, the next one is asked.
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
@@ -185,8 +186,8 @@ fn may_be_repeated(call: &Call) -> bool {
     !call.has_effect() || matches!(call, Call::Write(_) | Call::Writes(_) | Call::Members(_))
 }
 
-/// What to make of a first body after which another voter may be asked. What the client may ask was decided here: that a voter
-/// refuses it is about this node.
+/// Classifies the first frame of an answer if another voter may answer better. This node has already checked the
+/// client's permissions, so `Forbidden` means that the voter does not know this node.
 fn retryable_outcome(call: &Call, body: &[u8]) -> Option<RelayOutcome> {
     if call.is_stream() {
         return match codec::decode::<Item, FRAME_LIMIT>(body).ok()? {

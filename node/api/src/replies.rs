@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The watch may give up on a message at any time, for example if the leader changes. The sender then asks with
-//! [`Query::Asked`], which has the last word.
+//! [`Query::Asked`], whose answer is authoritative.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -30,7 +30,7 @@ use super::{Api, LARGE};
 const WAITING: usize = 1_024;
 /// A message is watched for this long, so that nothing is left of senders that have given up.
 const WATCH_LIMIT: Duration = Duration::from_secs(30);
-/// All watched messages are looked at this often, and the leader shows this often that it is alive.
+/// All watched messages are checked this often, and the leader shows this often that it is alive.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// A leader that is silent for this long is given up.
 const SILENCE_LIMIT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ const DIAL_LIMIT: Duration = Duration::from_secs(1);
 /// The number with which the leader only shows that it is alive.
 const NO_TICKET: u64 = 0;
 
-/// A message to watch, and who is told of its end.
+/// A message to watch, and the channel that gets its result.
 type WatchRequest = (oneshot::Sender<Asked>, AwaitedReply);
 
 /// A handle to the watch of this node.

@@ -1,4 +1,4 @@
-//! The answers that come from the state alone, and what they cost.
+//! Builds the answers that need only the state, and estimates their cost.
 
 use pando_node_consensus::admission::members;
 use pando_node_host::memory::Memory;

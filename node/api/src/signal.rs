@@ -23,7 +23,7 @@ impl Api {
     /// Without a signal, the child gets its reload signal.
     pub(super) async fn kill(&self, path: Path, signal: Option<Signal>) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(SIGNAL_LIMIT, "an agent holds no state")) };
-        // By the leader's state where it can be had: this node may not have heard yet of what a client saw there.
+        // Prefer the leader's state, because this node may not yet have applied what the client saw there.
         let asked = Instant::now();
         let (row, confirmed) = match self.read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable).await? {
             Reply::Found { found: Found::Tree(rows), view } => {
@@ -35,7 +35,7 @@ impl Api {
             if confirmed {
                 return Rejection::WrongState { path, why };
             }
-            // What the last known state says of it may be long past, and so may where it runs.
+            // The last known state may be outdated, and the child may run elsewhere by now.
             no_leader(
                 asked.elapsed(),
                 &format!("it is not known where {path} runs now: in the last known state it {why}"),

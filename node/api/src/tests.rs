@@ -1,4 +1,5 @@
-//! Forwarding, on one node. The test serves its control plane, and answers for the other nodes on real connections.
+//! Tests of forwarding on one node. A test simulates the control plane, and answers for the other nodes on real
+//! connections.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use pando_supervision::Cluster;
 
 /// The warning begins this long before the end, or in the last quarter of a shorter life.
 const WARNED_BEFORE_MS: u64 = 7 * 86_400_000;
-/// So many tokens are named, so that the status stays short.
+/// This many tokens are named, so that the status stays short.
 const NAMED: usize = 20;
 
 /// One trouble for each token, the most urgent first. They belong to no node, so they name `own`.

@@ -26,7 +26,7 @@ use self::state::StateSampler;
 use super::Api;
 use super::read::as_of_now;
 
-/// A node reports only so many of its children, because the sample shares a connection with its session.
+/// A node reports only this many of its children, because the sample shares a connection with its session.
 const MOST_CHILDREN: usize = 200;
 /// Each node measures at its own time in this part of a slot, so that a thousand samples do not arrive at once. Voters
 /// complete the slot at [`STATE_AT`]. A sample thus lands in its slot even if the clocks differ by a few seconds.

@@ -67,7 +67,7 @@ impl Api {
         Ok(Reply::Installed(installed))
     }
 
-    /// The voters. One that is about to stop counts as silent.
+    /// The voters. A voter that is about to stop counts as not answering.
     async fn staying_voters(&self) -> Result<Vec<MemberRow>, Rejection> {
         let Reply::Found { found: Found::Members(mut voters), .. } =
             self.read(Query::Members, Freshness::Linearizable).await?

@@ -1,4 +1,4 @@
-//! Writes: on any node, applied once.
+//! Handles writes. Any node accepts them, and the leader applies each one once.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::{Api, versions};
 pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);
 /// A leader with a majority gives a write up if its log stands still for this long. An fsync may take a few seconds.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
-/// A waiting write looks this often whether the log moves.
+/// A waiting write checks this often whether the log moves.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 impl Api {
@@ -95,7 +95,7 @@ impl Api {
         let mut answers = Vec::with_capacity(sending.len());
         let outcomes = outcomes.into_iter().chain(std::iter::repeat_with(|| Err(NotProposed::Unknown)));
         for (sending, outcome) in sending.into_iter().zip(outcomes) {
-            // Whoever sent it tries again with the same number, and it is applied once.
+            // The sender retries with the same number, so the write is applied once.
             let answer = answer_to(outcome).unwrap_or(Err(Rejection::Unknown));
             self.traces.sent(sending, &answer);
             answers.push(answer);

@@ -1,4 +1,4 @@
-//! What a voter makes spans of: events as they are applied. All voters follow; the one that leads tells.
+//! Makes spans from applied events. Every voter follows the events, but only the leader exports the spans.
 
 mod applies;
 mod letters;
@@ -34,7 +34,7 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
         let received = tokio::select! {
             biased;
             received = feed.recv() => received,
-            // What waits for room in a quiet cluster makes no event that would end its trace.
+            // A child that waits for a slot in a quiet cluster causes no event that would end its trace.
             () = until(due) => {
                 export(deadline.map(|deadline| applies.expire(deadline)).unwrap_or_default());
                 continue;
@@ -50,7 +50,7 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
             }
             Err(RecvError::Closed) => return,
         };
-        // Published before its events are told, so that it is as late as they are, or later.
+        // The state is published before its events are sent, so it is at least as new as they are.
         let state = control.published.borrow().cluster.clone();
         let mut ended = Vec::new();
         for event in events.iter() {

@@ -1,4 +1,4 @@
-//! Who is at the other end of an HTTP connection.
+//! The address and certificate of the client of an HTTP connection.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The ways into a node beside QUIC, and the ways to watch it.
+//! The interfaces of a node apart from QUIC, and its monitoring.
 //!
 //! | Module | Subject |
 //! | --- | --- |

@@ -1,4 +1,5 @@
-//! Metrics. They are read off the replicated state when they are asked for, so that every voter tells the same.
+//! The metrics for Prometheus. They are read from the replicated state at each scrape, so all voters report the same
+//! values.
 
 mod jobs;
 mod mail;
@@ -64,7 +65,7 @@ pub struct Here {
     pub presence: Presence,
     /// The length of its lease.
     pub lease: Duration,
-    /// The room on the disk of its data folder, where that is known.
+    /// The free space on the disk of the data folder, if it is known.
     pub disk_space: Option<DiskSpace>,
     /// When its certificate expires.
     pub certificate_end: SystemTime,
@@ -80,7 +81,7 @@ pub struct Here {
     pub troubles: Vec<Trouble>,
 }
 
-/// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
+/// The metrics of this node, and on a voter also those of the cluster, in the text format of OpenMetrics.
 pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String {
     let mut registry = Registry::with_prefix("pando");
     if let Some((control, view)) = state {
@@ -188,7 +189,7 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         let Some(member) = cluster.member(&row.path) else { continue };
         let of = |class: CauseClass| OfCause { path: path.clone(), cause: class.as_str().to_owned() };
         let of_exit = |kind: ExitKind| OfCause { path: path.clone(), cause: kind.as_str().to_owned() };
-        // Those that alerts look for, from the beginning: whoever looks for a rise does not see the one from nothing to 1.
+        // The series that alerts use start at 0, because Prometheus sees no increase if a series first appears with 1.
         match row.kind {
             Kind::Process => {
                 FAULTS.into_iter().for_each(|class| _ = restarts.get_or_create(&of(class)));

@@ -1,4 +1,4 @@
-//! Reads a yes or a no, in flags and in query strings alike.
+//! Parses a boolean in flags and query strings.
 
 /// Parses `true`, `yes`, `on`, `1` and their opposites.
 pub fn switch(text: &str) -> Result<bool, String> {

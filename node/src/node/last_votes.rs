@@ -1,7 +1,8 @@
-//! How long a voter that was told to go stays after its own children have stopped: others may need its vote.
+//! Keeps a voter running after its own children have stopped, while other nodes that shut down need its vote.
 //!
-//! Where several nodes are told at once, as by Ctrl-C of `pando dev`, those without children would be gone in a moment, and
-//! the majority with them; what the others run would then be killed at the end of its lease, in the midst of its grace.
+//! Several nodes may be stopped at once, for example by Ctrl-C in `pando dev`. The voters without children would exit
+//! at once, and the majority would be lost. The children of the other nodes would then be killed at the end of the
+//! lease, in the middle of their graceful stop.
 
 use std::time::Duration;
 
@@ -12,14 +13,14 @@ use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 use tokio::time::Instant;
 
-/// Others that were told in the same moment have this long to say so.
+/// Other nodes that were stopped at the same moment have this long to announce their shutdown.
 const ANNOUNCE_LIMIT: Duration = Duration::from_secs(1);
-/// After this no other node still stops anything with our help.
+/// After this time, no other node can still need this voter to stop its children.
 const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(CONFIRMATION_LIMIT).saturating_add(ANNOUNCE_LIMIT);
-/// What is waited for is looked at this often, besides whenever the state changes.
+/// The condition is checked this often, and after each change of the state.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// Returns when no other node needs this voter any more, which was told to go at `requested`.
+/// Returns when no other node needs this voter any more. `requested` is the time of its request to shut down.
 pub async fn until_not_needed(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
     // Frequent questions show more exactly when the last leader went.
     let asking = async {
@@ -57,7 +58,7 @@ async fn poll_until_not_needed(control: &Control, freshness: &FreshnessTracker, 
     }
 }
 
-/// What decides besides the state.
+/// The times that decide, together with the state, whether the voter must stay.
 #[derive(Debug, Clone, Copy)]
 struct ShutdownTimes {
     since_request: Duration,
@@ -68,7 +69,7 @@ struct ShutdownTimes {
 impl ShutdownTimes {
     /// Whether another node may still need the vote of `own`.
     fn is_vote_needed(self, cluster: &Cluster, own: &NodeName) -> bool {
-        // Without a leader for a lease nothing runs anywhere that could still be stopped with grace.
+        // After a lease without a leader, no child is left that could still be stopped gracefully.
         if self.since_request >= STAY_LIMIT || self.without_leader >= self.lease {
             return false;
         }

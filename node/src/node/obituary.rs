@@ -1,4 +1,4 @@
-//! Connects the guard with the network: whom it tells of the node's death, and for how long it tries.
+//! Configures the guard's obituary: the voters that get it, and how long the guard tries to send it.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) async fn keep_guard_updated(
     }
 }
 
-/// A dead guard cannot tell that nothing is left of what it ran; the node does, where it knows.
+/// If the guard has died, the node itself reports the sessions whose processes it knows to be gone.
 pub(super) async fn report_loss(
     host: &dyn Host,
     config: &Config,
@@ -51,12 +51,13 @@ pub(super) async fn report_loss(
     host.report_loss(configuration, lost.known_over().to_vec()).await;
 }
 
-/// The dead node may have led, and the first election may find no winner: a report outlasts two of them.
+/// The time for which the guard tries to send an obituary. It covers two elections, because the dead node may have been
+/// the leader, and the first election may fail.
 pub(super) fn obituary_limit(times: &Times) -> Duration {
     (times.election_max * 2).clamp(OBITUARY_LIMIT, LONGEST_OBITUARY)
 }
 
-/// A dead node's own control plane is dead too: the others are asked first.
+/// The voters that get an obituary. The other voters come first, because a dead node's own control plane is dead too.
 pub(super) fn obituary_recipients(
     own: &NodeName,
     directory: &Directory,

@@ -18,7 +18,7 @@ use super::{NodeRunner, RunnerParts, StartedNode, last_votes};
 use crate::systemd;
 use crate::voter::ControlPlane;
 
-/// Leadership has this long to move away from a node that was told to go.
+/// Leadership has this long to move away from a node that shuts down.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
@@ -62,8 +62,8 @@ impl StartedNode {
     }
 }
 
-/// Runs the runner until the node was told to go and everything has stopped, or until something that must not end has ended.
-/// Says when it was told.
+/// Runs the runner until a requested shutdown has stopped all children, or until a vital task ends. Returns the time of
+/// the request.
 async fn until_the_end(
     requests: &mut StopRequests,
     runner: NodeRunner,
@@ -103,7 +103,7 @@ async fn until_the_end(
     }
 }
 
-/// Goes on as a voter while other nodes that were told to go need one, and leads them where nobody else can.
+/// Keeps voting while other nodes that shut down need this voter, and leads if no other node can.
 async fn stay(
     requests: &mut StopRequests,
     voter: &mut ControlPlane,
@@ -118,7 +118,8 @@ async fn stay(
         why = requests.next() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
         () = last_votes::until_not_needed(&control, freshness, since, lease) => {}
     }
-    // Leadership may have come back from others that go; not where nobody is left to take it.
+    // Leadership may have returned from other nodes that shut down. Hand it over again, unless no node is left to take
+    // it.
     let (cluster, stored) = {
         let published = control.published.borrow();
         (published.cluster.clone(), published.membership.clone())

@@ -1,15 +1,19 @@
-//! OpenTelemetry traces: of an applied tree up to the last child that is ready, and of a message from its `send` through its attempts to
-//! its end.
+//! OpenTelemetry traces. One kind follows an applied spec until its last child is ready. The other follows a message
+//! from its `send` through all attempts to its end.
 //!
 //! ```text
-//!   api ───── sending ──► send MAILBOX          the node that takes a message; its `traceparent` goes into the log with it
-//!   worker ── handling ─► process WORKER        the node of the worker, one for each attempt; the worker is given that one
-//!   leader ── follow ─┬─► dead letter MAILBOX   with every attempt that is kept as evidence
-//!                     └─► apply TREE            from replicated events, so that it outlives leaders
-//!                            all ──► [Traces] ──► export: OTLP over HTTP, in builds with the feature `traces`
+//!   made in                     span
+//!   sending ──────────────────► send MAILBOX          on the node that takes the message; logged as `traceparent`
+//!   handling ─────────────────► process WORKER        on the worker's node, one for each attempt; passed to the worker
+//!   frontends::event_traces ─┬► dead letter MAILBOX   on the leader, with all stored attempts
+//!                            └► apply TREE            on the leader, from replicated events, so it survives elections
+//!
+//!   all spans ──► Traces ──► export: OTLP over HTTP, in builds with the feature `traces`
 //! ```
 //!
-//! Nothing waits for a trace: what the collector does not take in time is dropped.
+//! The spans of applied specs and dead letters are made in the module `event_traces` of `pando-node-frontends`.
+//!
+//! Nothing waits for a trace. Spans are dropped if the collector does not take them in time.
 
 mod context;
 #[cfg(feature = "traces")]
@@ -28,7 +32,7 @@ pub use self::context::{SpanId, TraceContext, TraceId};
 pub use self::handling::Handling;
 pub use self::sending::{Sending, TRACEPARENT};
 
-/// Where spans go, or nowhere. Cheap to clone.
+/// The destination of spans, if tracing is on. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Traces(Option<Arc<ActiveTraces>>);
 
@@ -40,7 +44,7 @@ struct ActiveTraces {
 
 /// Takes spans, and never waits.
 pub trait SpanSink: std::fmt::Debug + Send + Sync {
-    /// Takes one that has ended.
+    /// Takes a span that has ended.
     fn take(&self, span: Span);
 
     /// Delivers what was taken, within a second. Blocks.
@@ -50,20 +54,20 @@ pub trait SpanSink: std::fmt::Debug + Send + Sync {
 /// Where traces are sent, and how many.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Collector {
-    /// Where it takes OTLP over HTTP, such as `http://collector:4318`.
+    /// The collector's URL for OTLP over HTTP, such as `http://collector:4318`.
     pub url: String,
-    /// The share, from 0 to 1, of messages without a `traceparent` that get a trace. Default 1. One that has a `traceparent` says
-    /// itself whether it is traced.
+    /// The share, from 0 to 1, of messages without a `traceparent` that get a trace. The default is 1. For other
+    /// messages, their `traceparent` decides.
     pub share: f64,
 }
 
 impl Traces {
-    /// None are made.
+    /// Turns tracing off.
     pub fn off() -> Self {
         Self(None)
     }
 
-    /// Sends them to a collector. Blocks for a moment.
+    /// Sends spans to a collector. This call blocks for a moment.
     ///
     /// Fails if the address is not valid, or if this build has no traces.
     pub fn to(collector: &Collector, cluster: &str, node: &NodeName) -> Result<Self, String> {
@@ -81,7 +85,7 @@ impl Traces {
         self.0.is_some()
     }
 
-    /// Takes a span that has ended, where its trace is wanted.
+    /// Takes a span that has ended, if its trace is sampled.
     pub fn end(&self, span: Span) {
         if let Some(on) = self.0.as_deref().filter(|_| span.context.sampled) {
             on.sink.take(span);
@@ -112,7 +116,7 @@ fn exporter(_: &Collector, _: &str, _: &NodeName) -> Result<Box<dyn SpanSink>, S
     Err("this build of pando-node has no traces: leave --otlp out, or build it with --features traces".into())
 }
 
-/// Something that took a time, as OpenTelemetry tells it.
+/// An operation with a start and an end, in the model of OpenTelemetry.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Span {
     /// Its trace, and itself.

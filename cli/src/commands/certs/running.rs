@@ -18,7 +18,7 @@ use crate::exit::Failure;
 use crate::output::{self, OutputFormat, Table};
 use crate::{human, stderr, timestamp};
 
-/// So many nodes are renewed at once. Each takes up to two seconds to use its new certificate.
+/// This many nodes are renewed at once. Each takes up to two seconds to use its new certificate.
 const AT_ONCE: usize = 32;
 
 /// Renews every node that answers, and fails afterwards if one did not.

@@ -1,4 +1,4 @@
-//! `pando cluster members`: who takes part in Raft, shown and changed one by one.
+//! `pando cluster members`: shows the members of the Raft group, and changes them one at a time.
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
@@ -63,7 +63,7 @@ impl MembersCommand {
     }
 }
 
-/// Whether a node is known to be up. The change is made by now: that nobody can tell is no reason to fail.
+/// Whether a node is known to be up. The change has already been made, so a failed query is not an error.
 async fn is_up(connection: &Connection, name: &NodeName) -> bool {
     let Ok(read) = connection.nodes(Freshness::Linearizable).await else { return false };
     let state = read.value.into_iter().find(|row| row.name == *name).map(|row| row.state);
@@ -136,7 +136,7 @@ fn outcome(change: &MemberChange, changed: &MembersChanged, goes_on: bool) -> St
     }
 }
 
-/// How many more of these voters may be lost: those that do not answer are lost already.
+/// Says how many more voters may be lost. A voter that does not answer counts as lost already.
 fn fault_tolerance(voters: &[&MemberRow]) -> String {
     let count = voters.len();
     let silent: Vec<&str> =

@@ -1,4 +1,4 @@
-//! `pando dead-letters redrive` and `purge`: what is done with dead letters.
+//! `pando dead-letters redrive` and `purge`: put dead letters back into the queue, or delete them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Dead letters as tables and stories.
+//! Formats a list of dead letters as a table, and a single one in detail.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::DeadLetterRow;

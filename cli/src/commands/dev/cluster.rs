@@ -1,4 +1,4 @@
-//! The node processes of a `pando dev`: started, watched, and stopped together.
+//! Starts, watches and stops the node processes of `pando dev`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -26,7 +26,7 @@ use crate::stderr;
 
 /// All nodes of a cluster on this machine.
 pub struct DevCluster {
-    /// Where it is kept.
+    /// The folder of the cluster.
     pub folder: PathBuf,
     /// What it consists of.
     pub layout: DevLayout,
@@ -186,7 +186,7 @@ pub fn node_program() -> Result<PathBuf, Failure> {
     )))
 }
 
-/// Whether a `pando dev` runs in the folder: whoever does holds its lock.
+/// Whether a `pando dev` runs in the folder. A running one holds the folder's lock.
 pub fn runs_in(folder: &Path) -> bool {
     let lock = File::open(folder.join(LOCK));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())

@@ -1,11 +1,11 @@
-//! The socket on which a running `pando dev` is asked to start a node: `dev.sock` in its folder, one JSON line each way.
+//! The control socket of a running `pando dev`, which takes requests to start a node. It is `dev.sock` in the cluster's
+//! folder. A request and its response are one line of JSON each.
 
-use std::fs;
-use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, anyhow};
 use pando_protocol::ids::NodeName;
@@ -36,14 +36,14 @@ pub enum DevResponse {
     Failed(String),
 }
 
-/// Where requests arrive. The file is removed when it is dropped.
+/// The listening control socket. Dropping it removes the socket file.
 pub struct Listener {
     socket: UnixListener,
     file: PathBuf,
 }
 
 impl Listener {
-    /// Listens in `folder`. The caller holds the folder's lock, so a socket file that is there belongs to nobody.
+    /// Listens in `folder`. The caller holds the folder's lock, so an existing socket file is stale.
     pub fn bind(folder: &Path) -> anyhow::Result<Self> {
         let file = folder.join(SOCKET);
         match fs::remove_file(&file) {
@@ -73,7 +73,7 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // A file that stays is removed by the next one that listens here.
+        // If the file remains, the next listener removes it.
         let _ = fs::remove_file(&self.file);
     }
 }
@@ -83,7 +83,7 @@ pub async fn request(stream: &mut UnixStream) -> Option<DevRequest> {
     timeout(LIMIT, receive(stream)).await.ok()?.ok()
 }
 
-/// Answers a request. Whoever asked may be gone, which changes nothing.
+/// Answers a request. It is not an error if the client has gone.
 pub async fn answer(stream: &mut UnixStream, response: &DevResponse) {
     let _ = timeout(LIMIT, send(stream, response)).await;
 }

@@ -1,4 +1,4 @@
-//! `pando dev kill`: ends a node process without warning, as a machine would.
+//! `pando dev kill`: kills a node process without warning, as if its machine had failed.
 
 use std::path::Path;
 

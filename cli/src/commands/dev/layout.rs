@@ -1,9 +1,8 @@
-//! What a cluster of `pando dev` consists of: its nodes with their ports, kept in `dev.json`, and its folders.
+//! The layout of a `pando dev` cluster: its folders, and its nodes with their ports, which `dev.json` stores.
 
-use std::fs;
-use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context as _, anyhow};
 use pando_protocol::ids::NodeName;
@@ -39,21 +38,21 @@ pub struct NodePlan {
     pub name: NodeName,
     /// Whether it votes.
     pub role: NodeRole,
-    /// Where it answers, on loopback.
+    /// The node's QUIC port on loopback.
     pub port: u16,
-    /// Where its metrics are, on loopback.
+    /// The node's HTTP port on loopback.
     pub http: u16,
     /// Its label `zone`.
     pub zone: String,
 }
 
 impl NodePlan {
-    /// Where it answers.
+    /// The node's QUIC address.
     pub fn address(&self) -> String {
         format!("{}:{}", Ipv4Addr::LOCALHOST, self.port)
     }
 
-    /// Where its metrics are.
+    /// The node's HTTP address.
     pub fn http_address(&self) -> String {
         format!("{}:{}", Ipv4Addr::LOCALHOST, self.http)
     }
@@ -113,7 +112,7 @@ impl DevLayout {
         self.nodes.iter().filter(|node| node.role == NodeRole::Voter)
     }
 
-    /// The number of voters, where what is wanted fits what is there.
+    /// The number of voters. Fails if the requested size does not fit the existing cluster.
     fn fitting_voters(&self, folder: &Path, wanted: RequestedSize) -> Result<usize, Failure> {
         let (nodes, voters) = (self.nodes.len(), self.voters().count());
         let folder = folder.display();
@@ -153,7 +152,7 @@ impl DevLayout {
     }
 }
 
-/// How many of so many nodes vote in a new cluster.
+/// The number of voters in a new cluster of the requested size.
 fn voters_for(wanted: RequestedSize) -> Result<usize, Failure> {
     let nodes = wanted.nodes.unwrap_or(DEFAULT_NODES);
     let voters = wanted.voters.unwrap_or(if nodes < 3 { 1 } else { 3 });

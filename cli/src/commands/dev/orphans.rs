@@ -1,9 +1,9 @@
-//! What falls to `pando dev` when nodes die: their guards and whatever those left. None of it outlives `pando dev`.
+//! Adopts and reaps the processes that dead nodes leave behind, such as their guards. None of them outlives `pando
+//! dev`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, set_child_subreaper, waitpid};
 use tokio::time::{Instant, sleep};

@@ -1,4 +1,4 @@
-//! One node process: how it is started, known again by another `pando`, and how its end is told.
+//! Starts one node process, records it so that another `pando` can find it, and describes how it ended.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -26,7 +26,7 @@ pub struct DevNodeProcess {
     pub pid: u32,
     /// Names the process and no later one with the same number.
     handle: OwnedFd,
-    /// Where its own part of the log begins.
+    /// The offset in the log file at which the output of this process begins.
     log_start: u64,
     /// Its standard input: the node ends when this closes, so also when we are killed.
     _stdin: Option<ChildStdin>,
@@ -58,12 +58,12 @@ impl DevNodeProcess {
         Ok((process, child))
     }
 
-    /// Whether it is dead, though nobody may have taken note of that yet.
+    /// Whether the process has ended, even if it has not been reaped yet.
     pub fn has_ended(&self) -> bool {
         has_ended(&self.handle)
     }
 
-    /// The last lines that it wrote to its log, each on a line of its own below; empty where there are none.
+    /// The last lines that the process wrote to its log, each after a line break. It is empty if there are none.
     pub fn log_tail(&self, folder: &Path, node: &NodeName) -> String {
         log_tail(folder, node, self.log_start)
     }
@@ -114,7 +114,7 @@ pub struct RecordedProcess {
 }
 
 impl RecordedProcess {
-    /// Notes a process that was just started.
+    /// Records a process that was just started.
     fn record(folder: &Path, node: &NodeName, pid: u32) -> anyhow::Result<()> {
         let start_time = start_time(pid).with_context(|| format!("cannot read /proc/{pid}/stat"))?;
         replace_file(&process_file(folder, node), &serde_json::to_string(&Self { pid, start_time })?)
@@ -122,7 +122,7 @@ impl RecordedProcess {
 
     /// Forgets the process of a node: it is gone.
     pub fn forget(folder: &Path, node: &NodeName) {
-        // A file that stays names a dead process, which is told by its start time.
+        // If the file remains, the start time in it shows that its process is dead.
         let _ = fs::remove_file(process_file(folder, node));
     }
 
@@ -131,7 +131,8 @@ impl RecordedProcess {
         let text = fs::read_to_string(process_file(folder, node)).ok()?;
         let known: Self = serde_json::from_str(&text).ok()?;
         let handle = open_handle(known.pid).ok()?;
-        // Read after the handle was opened: the process it names is the one that was noted.
+        // The start time is read after the handle was opened, so a match proves that the handle names the recorded
+        // process.
         let is_same = start_time(known.pid).ok()? == known.start_time;
         (is_same && !has_ended(&handle)).then_some((known, handle))
     }

@@ -1,4 +1,5 @@
-//! `pando dev` itself: start, wait for a leader, show the walk, watch, stop.
+//! The main loop of `pando dev`. It starts the nodes, waits for a leader, prints the walkthrough, and runs until it is
+//! stopped.
 
 use std::path::Path;
 use std::time::Duration;
@@ -44,7 +45,7 @@ pub async fn run(
         }
         Err(failure) => Err(failure),
     };
-    // From here on nobody is let in, and whatever happened before, no process is left.
+    // Accept no more requests, and stop all processes whatever the outcome was.
     drop(listener);
     stderr::eprint_message(
         "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
@@ -125,7 +126,7 @@ async fn missing_within(
     while begun.elapsed() < limit {
         let (nodes, cluster) =
             (connection.nodes(Freshness::Linearizable).await, connection.cluster(Freshness::Linearizable).await);
-        // Leadership may move while nodes come up: whoever does not answer now does in a moment.
+        // Leadership may move while nodes come up, so a failed query is simply repeated.
         if let (Ok(nodes), Ok(cluster)) = (nodes, cluster) {
             last = missing(layout, &nodes.value, &cluster.value.voters);
             if last.is_empty() {
@@ -153,7 +154,7 @@ fn missing(layout: &DevLayout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(N
     layout.nodes.iter().filter_map(|node| Some((node.name.clone(), why(node)?))).collect()
 }
 
-/// Reads a request, does what it asks, and answers. What is no request is dropped.
+/// Reads a request, carries it out and answers. Invalid input is dropped.
 async fn serve_request(cluster: &mut DevCluster, mut stream: UnixStream) {
     if let Some(request) = control::request(&mut stream).await {
         let response = handle_request(cluster, request).await;
@@ -241,7 +242,7 @@ impl StopSignals {
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
 /// Most time from the start of the nodes to a leader. It takes a second; a machine that is busy with a build needs far more.
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
-/// Once there is a leader, nodes have this long to take part before they are said to be missing.
+/// Once there is a leader, nodes have this long to join before they are reported as missing.
 const ALL_UP_LIMIT: Duration = Duration::from_secs(2);
 /// Between two looks at who takes part.
 const POLL_EVERY: Duration = Duration::from_millis(50);

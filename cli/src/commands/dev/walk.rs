@@ -1,4 +1,5 @@
-//! What `pando dev` shows when it is up: where everything is, and a walk to try, with real names.
+//! The text that `pando dev` prints once the cluster is up: the addresses and folders, and a walkthrough with the real
+//! names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::layout::{self, DevLayout};
 use crate::exit::Failure;
 use crate::output::shell_word;
 
-/// The text.
+/// Builds the text, and writes the example spec that it refers to.
 pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName, dashboard: &str) -> Result<String, Failure> {
     let (file, spec) = tree_to_try(folder)?;
     let pando = std::env::args().next().unwrap_or_else(|| "pando".into());
@@ -44,7 +45,7 @@ fn compose(
         ("events --after 0".to_owned(), "read the whole story".to_owned()),
     ];
     if layout.voters().count() == 1 {
-        // Without its only voter nobody can answer.
+        // The cluster cannot answer without its only voter.
         steps.retain(|(step, _)| *step != format!("dev kill {leader}"));
     }
     if layout.nodes.len() == 1 {

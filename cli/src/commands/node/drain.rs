@@ -1,4 +1,4 @@
-//! `pando node drain`: moves what runs on a node to others, and waits until it has.
+//! `pando node drain`: moves the children of a node to other nodes, and waits until they have moved.
 
 use std::collections::BTreeSet;
 use std::fmt;

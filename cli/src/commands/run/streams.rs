@@ -18,7 +18,7 @@ use crate::output;
 
 /// The pause after a failed request grows from the first to the second. The first one fails if the run is still starting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
-/// While a reader is slow, the node hears this often that its output is still wanted.
+/// While a reader is slow, the node is reminded this often that its output is still wanted.
 const REMIND_EVERY: Duration = Duration::from_secs(1);
 
 /// What the cluster has said about the task so far.

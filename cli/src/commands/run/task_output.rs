@@ -18,7 +18,7 @@ use crate::{output, stderr};
 /// After a failure, the last lines are asked for again for so long.
 pub const RETRY_LIMIT: Duration = Duration::from_secs(10);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// Lines that have arrived together are printed together, up to so many.
+/// Lines that have arrived together are printed together, up to this many.
 const PRINTED_AT_ONCE: usize = 256;
 
 pub struct TaskOutput<'c> {

@@ -1,4 +1,4 @@
-//! Many messages: batches, several under way at once, until all are taken in or one is not.
+//! Sends many messages in batches, with several in flight, until all are accepted or one batch fails.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::sender::{Receipt, Sender, is_full, is_unsure};
 use crate::terminal::ProgressLine;
 
-/// Batches under way at once: enough that the leader always has one to write while others travel.
+/// The number of batches in flight. It is large enough that the leader always has one to write while others travel.
 const MAX_IN_FLIGHT: usize = 8;
 /// The line of progress is renewed this often.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
@@ -136,7 +136,8 @@ impl<'c> BulkSender<'c> {
         }
     }
 
-    /// Sends what found no room as a whole in ever smaller parts, in order, until not one message more fits.
+    /// Sends the batches that did not fit into the mailbox in ever smaller parts, in order, until no further message
+    /// fits.
     async fn fill_up(&mut self) -> Result<(), Failure> {
         let mut parts = std::mem::take(&mut self.too_large);
         parts.sort_by_key(|part| std::cmp::Reverse(part.first));

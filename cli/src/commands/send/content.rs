@@ -1,4 +1,4 @@
-//! What a message is made of.
+//! Builds the payload and the headers of a message from the flags.
 
 use std::fs::File;
 use std::io::Read;

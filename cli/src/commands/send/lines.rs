@@ -1,4 +1,4 @@
-//! The lines of a file as batches of messages: as many in each as are there and fit.
+//! Reads the lines of a file as batches of messages. A batch takes all available lines that fit into it.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path as FilePath;
@@ -165,7 +165,7 @@ fn read(
             Err(error) => Err(content::unreadable(file, &error)),
         };
         let is_over = line.is_err();
-        // Nobody waits for more where the other side has given up.
+        // Stop reading if the receiver has gone.
         if out.blocking_send(line).is_err() || is_over {
             return;
         }

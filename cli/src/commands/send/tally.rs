@@ -1,4 +1,4 @@
-//! Which lines a mailbox has, and how to go on where it has not all.
+//! Counts the lines that the mailbox has accepted, and tells the user how to continue after a failure.
 
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ pub struct SendTally {
     pub duplicates: Duplicates,
     /// When the last of the new messages is due, if they are scheduled.
     pub due: Option<u64>,
-    /// Lines that the mailbox has, as ranges from and to in order, none beside another.
+    /// The lines that the mailbox has, as sorted inclusive ranges. Adjacent ranges are merged.
     lines: Vec<(u64, u64)>,
-    /// Lines of which nobody knows whether it has them.
+    /// The lines whose outcome is unknown.
     unsure: Vec<(u64, u64)>,
     /// How long it took.
     pub took: Duration,
 }
 
 impl SendTally {
-    /// The mailbox has these lines, of which so many are new and known.
+    /// Records that the mailbox has these lines. `accepted` of them are new, and `known` were duplicates.
     pub fn add(&mut self, first: u64, last: u64, accepted: u64, known: u64) {
         self.accepted += accepted;
         self.known += known;
@@ -47,7 +47,7 @@ impl SendTally {
         (self.accepted + self.known).saturating_mul(1_000) / millis
     }
 
-    /// That all went well, for people.
+    /// Describes a complete success.
     pub fn describe(&self, path: &Path) -> String {
         let known = match self.known {
             0 => String::new(),

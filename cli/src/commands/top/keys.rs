@@ -1,4 +1,4 @@
-//! What keys do.
+//! Handles key presses.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use pando_protocol::ids::{NodeName, Path};
@@ -160,7 +160,7 @@ impl Model {
         }
     }
 
-    /// One thing is asked for at a time: over a slow link nobody is to ask twice without knowing.
+    /// Allows one operation at a time, so that a user on a slow link does not start one twice by accident.
     fn ask_for(&mut self, operation: KeyOperation) -> Option<KeyAction> {
         if let Some(doing) = &self.doing {
             self.notice = Some(format!("{} has no answer yet; try again when it has one", doing.command()));

@@ -1,4 +1,4 @@
-//! Which part of the screen is for what.
+//! Divides the screen into panes.
 
 use ratatui::layout::Rect;
 
@@ -22,7 +22,7 @@ pub struct ScreenLayout {
     pub header: Rect,
     /// The panes that are shown, from above.
     pub panes: Vec<(Pane, Rect)>,
-    /// Keys, or what was said last.
+    /// The line with the keys or the last notice.
     pub footer: Rect,
 }
 

@@ -1,4 +1,4 @@
-//! Rows with a chosen one, of which those are shown that a filter lets through.
+//! A list of rows with a selection and a filter.
 
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};
@@ -49,7 +49,7 @@ impl<T: ListRow> List<T> {
         self.at
     }
 
-    /// The one that is shown at this place.
+    /// The visible row at this position.
     pub fn shown(&self, at: usize) -> Option<&T> {
         self.shown.get(at).map(|&index| &self.rows[index])
     }
@@ -79,7 +79,7 @@ impl<T: ListRow> List<T> {
         self.stay_inside();
     }
 
-    /// Shows others of the rows, and chooses the one that lies at or last before the chosen one.
+    /// Replaces the visible rows. The selection stays on its row, or moves to the nearest visible row before it.
     pub fn show(&mut self, shown: Vec<usize>) {
         let chosen = self.shown.get(self.at).copied();
         self.shown = shown;
@@ -98,7 +98,7 @@ impl<T: ListRow> List<T> {
         self.rows.push(row);
     }
 
-    /// Chooses the one that is so many further down, or up.
+    /// Moves the selection down by `by` rows, or up if `by` is negative.
     pub fn step(&mut self, by: isize) {
         self.at = self.at.saturating_add_signed(by);
         self.stay_inside();

@@ -1,4 +1,5 @@
-//! What is known of the cluster, what is chosen and open, and what news does to it. Keys: [`super::keys`].
+//! The state of `pando top`: the data from the cluster, the selection and the open overlay. This file applies updates
+//! to it, and [`super::keys`] applies key presses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use crate::commands::tree::stems;
 use crate::connection::{Read, unconfirmed};
 use crate::human;
 
-/// So many of the last events are kept.
+/// This many of the last events are kept.
 pub const EVENTS_KEPT: usize = 1_000;
-/// After so long without any answer that is said: answers come every second on a good link.
+/// The header warns after this time without any answer. On a good link, answers come every second.
 const QUIET: Duration = Duration::from_secs(3);
 
 /// A part of the screen, in the order in which Tab goes through them.
@@ -165,13 +166,13 @@ impl Model {
         }
     }
 
-    /// The terminal has so many columns and rows.
+    /// Records the size of the terminal.
     pub fn resize(&mut self, columns: u16, rows: u16) {
         self.is_changed |= self.size != (columns, rows);
         self.size = (columns, rows);
     }
 
-    /// Time passed, and this endpoint is asked now.
+    /// Records that time has passed, and which endpoint is being asked.
     pub fn pass(&mut self, trying: &str) {
         if self.trying != trying {
             trying.clone_into(&mut self.trying);
@@ -179,7 +180,7 @@ impl Model {
         self.is_changed = true;
     }
 
-    /// Something was done to it by a key.
+    /// Marks the model as changed by a key press.
     pub fn touch(&mut self) {
         self.is_changed = true;
     }
@@ -243,7 +244,7 @@ impl Model {
         }
     }
 
-    /// Whether members lie below the one that is shown at this place.
+    /// Whether the member at this path has members below it.
     pub fn has_members(&self, path: &Path) -> bool {
         let rows = self.tree.rows();
         let at = rows.iter().position(|row| row.path == *path);
@@ -283,7 +284,7 @@ impl Model {
         self.stems = stems(shown.into_iter());
     }
 
-    /// What an answer holds, noted as a sign of life or of trouble.
+    /// Returns the rows of an answer, and records whether the query succeeded.
     fn accept_answer<T>(&mut self, answer: Polled<T>, now: Instant) -> Option<Read<Vec<T>>> {
         match answer.result {
             Ok(read) => {

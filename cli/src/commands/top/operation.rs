@@ -1,4 +1,4 @@
-//! What an operator can do from the screen, the question before it, and what is said of it.
+//! The operations that a key can start, with their confirmation questions and result messages.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::Change;
@@ -36,7 +36,7 @@ impl KeyOperation {
         }
     }
 
-    /// What will happen, for whoever is to say yes to it.
+    /// Describes the effect of the operation for the confirmation question.
     pub fn consequence(&self, trees: &[TreeRow], nodes: &[NodeRow]) -> String {
         match self {
             Self::Restart(path) => restarting(path, trees),
@@ -45,7 +45,7 @@ impl KeyOperation {
         }
     }
 
-    /// What is said when it is done, with how many differences it made.
+    /// The notice after the operation has made this number of differences.
     pub fn done(&self, differences: usize) -> String {
         match self {
             Self::Restart(path) => format!("{path} is restarting"),

@@ -1,4 +1,4 @@
-//! What lies over the panes: a text that can be scrolled, or a question.
+//! The overlay that covers the panes. It is a scrollable text or a question.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use pando_protocol::view::Explanation;
 use super::operation::KeyOperation;
 use super::updates::{Update, Watched};
 
-/// So many of the last lines of a log are kept.
+/// This many of the last lines of a log are kept.
 const LINES_KEPT: usize = 1_000;
 
 /// What is open.
@@ -24,7 +24,7 @@ pub enum Overlay {
         path: Path,
         /// The last lines.
         lines: VecDeque<String>,
-        /// The last that was said of the log itself.
+        /// The last remark about the log itself.
         remark: Option<String>,
     },
     /// A mailbox with its ledger and workers.

@@ -1,5 +1,4 @@
-//! What is asked of the cluster, again and again: at most one question of a kind at a time, so that over a slow link answers come
-//! late and never pile up.
+//! Polls the cluster. At most one query of each kind is in flight, so queries never pile up on a slow link.
 
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub struct Scope {
     pub freshness: Freshness,
 }
 
-/// Asks until nobody listens any more.
+/// Polls until the receiver of the updates is dropped.
 ///
 /// Fails if the first answer to a question is a refusal, or if no identity can be used.
 pub async fn run(
@@ -84,7 +83,7 @@ async fn poll<T>(
         }
         let took = asked.elapsed();
         sleep(took.max(SHORTEST_PAUSE)).await;
-        // Either way it is time to ask: something happened, time passed, or nobody listens to events any more.
+        // Poll again after an event, after the timeout, or if the event stream has ended.
         let _ = timeout(LONGEST_PAUSE.saturating_sub(took), happens.changed()).await;
     }
 }
@@ -114,7 +113,7 @@ async fn listen(
     }
 }
 
-/// Asks for what is open, and for nothing else any more once something else is.
+/// Fetches the data of the open overlay, and switches when another one is opened.
 async fn follow_watched(
     connection: &Connection,
     freshness: Freshness,

@@ -23,7 +23,7 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output;
 
-/// Between two drawings: more would be seen by nobody, and a slow terminal could not follow.
+/// The shortest time between two drawings. A higher rate would not be visible, and a slow terminal could not follow.
 const BETWEEN_DRAWINGS: Duration = Duration::from_millis(100);
 /// Ages grow without news: drawn at least this often.
 const TICK: Duration = Duration::from_secs(1);

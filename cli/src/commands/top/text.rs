@@ -1,4 +1,4 @@
-//! Text in less room than it would take.
+//! Shortens and wraps text to fit a width.
 
 use pando_protocol::safe_text::one_line;
 use ratatui::text::Span;
@@ -8,7 +8,7 @@ pub fn width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
-/// The text in at most so many columns: what does not fit is left out of its middle, since paths differ at their ends.
+/// Shortens a text to `columns` by cutting out its middle, because paths differ at their ends.
 pub fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
@@ -18,7 +18,7 @@ pub fn cut(text: &str, columns: usize) -> String {
     format!("{}…{}", start(text, head), end(text, available - head))
 }
 
-/// The text in at most so many columns, without its end where it does not fit.
+/// Shortens a text to `columns` by cutting off its end.
 pub fn cut_end(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
@@ -26,8 +26,8 @@ pub fn cut_end(text: &str, columns: usize) -> String {
     columns.checked_sub(1).map_or_else(String::new, |available| format!("{}…", start(text, available)))
 }
 
-/// The lines of a text, each broken where it is longer than `columns`: between words, and within one that is longer by itself.
-/// What goes on below begins where its line began.
+/// Wraps a text at `columns`. It breaks between words, and inside a word that is too long. Continuation lines keep the
+/// indentation of their line.
 pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
     let columns = columns.max(1);
     let mut lines = Vec::new();
@@ -48,7 +48,7 @@ pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
             let first = rest.chars().next().map_or(1, char::len_utf8);
             let (here, next) = match at_word {
                 Some(at) => (rest[..at].trim_end(), rest[at..].trim_start()),
-                // Even one that is wider than the room gets a line, so that this ends.
+                // A character that is wider than the line still gets a line, so that the loop ends.
                 None => {
                     let (here, next) = rest.split_at(fits.len().max(first));
                     (here, next.trim_start())
@@ -64,7 +64,7 @@ pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
     lines
 }
 
-/// As much of the beginning as takes at most so many columns.
+/// The longest prefix that fits into `columns`.
 fn start(text: &str, columns: usize) -> &str {
     let mut taken = 0;
     for (at, letter) in text.char_indices() {
@@ -76,7 +76,7 @@ fn start(text: &str, columns: usize) -> &str {
     text
 }
 
-/// As much of the end as takes at most so many columns.
+/// The longest suffix that fits into `columns`.
 fn end(text: &str, columns: usize) -> &str {
     let mut taken = 0;
     for (at, letter) in text.char_indices().rev() {

@@ -94,7 +94,7 @@ fn summary(model: &Model) -> String {
     )
 }
 
-/// What was said last, else what is under way, else the keys.
+/// Draws the last notice, or else the running operation, or else the keys.
 fn footer(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     let (notice, style) = if model.is_typing {
         (format!("show only what mentions: {}_   (Enter: done, Esc: everything)", model.filter), output::Style::Cyan)

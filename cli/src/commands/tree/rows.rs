@@ -1,4 +1,4 @@
-//! Rows of a tree as a drawing.
+//! Draws the rows of a tree as a table.
 
 use pando_protocol::ids::Path;
 use pando_protocol::view::{Kind, MailboxDepth, State, TreeRow, Verdict};

@@ -1,4 +1,4 @@
-//! `pando tree --watch`: the drawing, redrawn as things happen, and below it what happened last.
+//! `pando tree --watch`: redraws the tree after each event, and lists the latest events below it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,10 +24,11 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a broken stream of events is begun again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// So many of the last events stand below the drawing.
+/// This many of the last events stand below the drawing.
 const EVENTS_SHOWN: usize = 6;
 
-/// Redraws until it is interrupted. A cluster that cannot be reached is said so under the last drawing, and asked again.
+/// Redraws until it is interrupted. If the cluster cannot be reached, it shows the error under the last drawing and
+/// tries again.
 pub async fn run(connection: &Connection, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
     let (happened, happening) = watch::channel(RecentEvents::default());
     tokio::select! {
@@ -38,7 +39,7 @@ pub async fn run(connection: &Connection, path: Option<Path>, reading: Reading) 
     }
 }
 
-/// What happened, as far as it was heard.
+/// The latest events that were received.
 #[derive(Debug, Default)]
 struct RecentEvents {
     /// The number of the last event.
@@ -87,7 +88,7 @@ async fn redraw(
             Err(failure) => return Err(failure),
         }
         sleep(SHORTEST_PAUSE).await;
-        // Either way it is time to look: something happened, time passed, or nobody listens any more.
+        // Read the tree again after an event, after the timeout, or if the event stream has ended.
         let _ = timeout(LONGEST_PAUSE, happening.changed()).await;
     }
 }
@@ -157,7 +158,7 @@ impl Screen {
 
     fn drawing(&self) -> String {
         let colour = output::wants_colour();
-        // Where nothing was read yet, nobody knows whether there are trees.
+        // Before the first read, it is unknown whether there are trees.
         let mut drawing = if self.is_empty { String::new() } else { render(&self.rows, colour) };
         if let Some(remark) = &self.remark {
             drawing.push_str(&format!("{}\n", Style::Red.paint(remark, colour)));

@@ -23,7 +23,7 @@ const DIAL_LIMIT: Duration = Duration::from_secs(2);
 const LINE_LIMIT: Duration = Duration::from_secs(10);
 /// If a followed node goes away, it is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// A node that is up is asked again so many times if it has sent nothing. Under load a handshake can take too long.
+/// A node that is up is asked again this many times if it has sent nothing. Under load a handshake can take too long.
 const RETRIES: u32 = 3;
 /// Bytes of lines from another node that make a block.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -107,7 +107,7 @@ impl LogSource {
             }
             self.send().await;
             if !follow {
-                // Nobody expects the lines of a node that is down. Any other gap must not look like success.
+                // Missing lines are expected if a node is down. Any other gap must not look like success.
                 let is_down = is_silent && !self.nodes.is_up(&self.name);
                 return (self.has_gap || (read.is_err() && !is_down)).then_some(self.name);
             }

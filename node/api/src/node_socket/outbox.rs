@@ -1,7 +1,7 @@
 //! Brings the messages of one connection into the log, in order and in few writes.
 //!
-//! Each mailbox has a queue with one write under way. The sends that gather meanwhile make the next write. An ask needs a
-//! write of its own, so neighbouring asks go side by side unless they have the same key.
+//! Each mailbox has a queue with one write in flight. The sends that arrive meanwhile form the next write. An ask needs
+//! a write of its own, so consecutive asks run concurrently unless they have the same key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! The trace of a spec that was applied: `apply TREE`, until each child is ready that was not, and in it a span for each of these with what it
-//! waited for.
+//! The trace of an applied spec. The span `apply TREE` lasts until all children are ready. Each child that was not
+//! ready has a span inside it, which shows what the child waited for.
 //!
 //! ```text
 //!   apply t ────────────────────────────────────────
@@ -8,8 +8,9 @@
 //!     └─ child /t/b ───────────────────────────────
 //! ```
 //!
-//! Made of replicated events, with ids that follow from the cluster's name and from the number and the moment of the event: each voter makes
-//! the same, and whoever leads tells it. By name and number alone, the first tree of each new cluster would be one trace.
+//! The spans are made from replicated events. Their ids derive from the cluster's name and from the number and time of
+//! the event, so every voter makes the same spans, and any leader can export them. Without the time, the first trees of
+//! all new clusters with one name would share a trace.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use pando_protocol::view::{Kind, TreeRow};
 use pando_supervision::cluster::{ProcessPhase, Stage};
 use pando_supervision::{Cluster, Event, EventKind, report};
 
-/// A child that is not ready by then is told of as it is.
+/// The trace of a spec ends after this time, even if a child is not ready.
 const TRACE_LIMIT: Duration = Duration::from_secs(600);
 
 /// The specs that were applied and are not whole yet, at most one of each tree.
@@ -60,12 +61,12 @@ impl Applies {
         Self { cluster, open: BTreeMap::new() }
     }
 
-    /// Forgets all: events were missed.
+    /// Drops all open traces, because events were missed.
     pub fn forget(&mut self) {
         self.open.clear();
     }
 
-    /// What an event ends. `state` is as it is after it, or later.
+    /// Returns the spans that an event ends. `state` is the state after the event, or a later one.
     pub fn handle_event(&mut self, event: &Event, state: &Cluster) -> Vec<Span> {
         let mut ended = self.expire(event.at);
         let Some(path) = &event.path else { return ended };
@@ -88,12 +89,13 @@ impl Applies {
         ended
     }
 
-    /// When [`Self::expire`] is to be asked next, in cluster time; `None` while nothing is awaited.
+    /// The cluster time at which to call [`Self::expire`] next. It is `None` if no trace is open.
     pub fn next_deadline(&self) -> Option<Duration> {
         self.open.values().map(|apply| apply.at + TRACE_LIMIT).min()
     }
 
-    /// Those that are not whole after ten minutes of cluster time, at `now`. The wall clock may have been set meanwhile.
+    /// Ends the traces of trees that are not whole after ten minutes. It uses cluster time, because the wall clock may
+    /// jump.
     pub fn expire(&mut self, now: Duration) -> Vec<Span> {
         let late = self.open.iter().filter(|(_, apply)| apply.at + TRACE_LIMIT <= now);
         let late: Vec<(TreeName, u64)> = late.map(|(tree, apply)| (tree.clone(), apply.began)).collect();

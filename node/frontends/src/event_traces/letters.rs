@@ -1,5 +1,5 @@
-//! The last span of a message that was set aside, with every attempt that is kept as evidence: also those that ended with their node, of
-//! which nobody else is left to tell.
+//! The last span of a message that became a dead letter. It lists all stored attempts, including those whose node was
+//! lost before it could export a span.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ pub struct TracedDeadLetters {
 }
 
 impl TracedDeadLetters {
-    /// Those of a state: nothing is told of them.
+    /// Starts with the dead letters of a state. They get no spans.
     pub fn of(state: &Cluster) -> Self {
         let known = state.mail.iter().map(|(path, mailbox)| (path.clone(), mailbox.dead.clone()));
         Self { known: known.collect() }
     }
 
-    /// The spans of those that are new at a mailbox.
+    /// Returns the spans of the dead letters that are new in a mailbox.
     pub fn new_spans(&mut self, at: &Path, state: &Cluster) -> Vec<Span> {
         let Some(mailbox) = state.mailbox(at) else {
             self.known.remove(at);

@@ -1,8 +1,13 @@
-//! Health and metrics over HTTP, on loopback unless told otherwise.
+//! Serves health and metrics over HTTP, by default on loopback.
 //!
-//! `/healthz`: this process runs. `/readyz`: a voter whose state a leader with a majority confirms, while the log moves and no tree is
-//! failed; any other node that holds a session. `/readyz/<tree>`: confirmed, and that tree is not failed and whole; on voters only.
-//! `/metrics`: for Prometheus.
+//! | Route | It succeeds if |
+//! | --- | --- |
+//! | `/healthz` | This process runs. |
+//! | `/readyz` on a voter | A leader with a majority confirms the state, the log moves, and no tree is failed. |
+//! | `/readyz` on another node | The node holds a session. |
+//! | `/readyz/<tree>`, only on voters | The state is confirmed, and the tree is whole and not failed. |
+//!
+//! `/metrics` serves Prometheus.
 //!
 //! The cause of a failure may quote a child or its checks, so only a caller who may read the tree gets it.
 
@@ -35,7 +40,7 @@ use crate::metrics::{self, Unreadiness};
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What is told.
+/// The data that the health and metrics routes report.
 pub struct HttpState {
     /// The limits that this node can enforce.
     pub abilities: pando_protocol::spec::NodeAbilities,
@@ -75,7 +80,7 @@ impl HttpState {
         format!("{} is busy: {why}", self.node)
     }
 
-    /// The state, where it is kept up: not on an agent, nor on a node that is no voter yet or no more.
+    /// The state and its freshness, if this node is currently a voter.
     fn voting(&self) -> Option<&(Control, FreshnessTracker)> {
         self.state.as_ref().filter(|(control, _)| control.votes())
     }

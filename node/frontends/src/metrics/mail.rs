@@ -1,5 +1,5 @@
-//! The metrics of mailboxes. One series for each mailbox, and one for each cause or payer where there are several: what is in a
-//! mailbox, be it a message or a worker, never makes a series.
+//! The metrics of mailboxes. Each mailbox has one series per metric, or one per cause or payer. Single messages and
+//! workers never get a series.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

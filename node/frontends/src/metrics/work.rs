@@ -1,4 +1,4 @@
-//! What this voter measures of its own work, and what waits for it.
+//! Metrics about this voter's own work and its queues.
 
 use pando_node_consensus::control::Control;
 use prometheus_client::metrics::gauge::Gauge;

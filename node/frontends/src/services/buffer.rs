@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 /// Four full TLS records, which one system call can move.
 pub const BUFFER_BYTES: usize = 64 << 10;
-/// A thread keeps so many unused buffers, and frees the others.
+/// A thread keeps this many unused buffers, and frees the others.
 const MOST_SPARE: usize = 32;
 
 thread_local! {

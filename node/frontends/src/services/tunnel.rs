@@ -30,7 +30,7 @@ use super::pump::read_chunk;
 
 /// An unused tunnel is closed after one to two times this long.
 pub const SPARE_FOR: Duration = Duration::from_secs(5);
-/// A node keeps at most so many unused tunnels.
+/// A node keeps at most this many unused tunnels.
 const MOST_SPARE: usize = 256;
 
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;

@@ -13,7 +13,7 @@ use super::widgets::{counted, number};
 const HARMLESS_WAIT: Duration = Duration::from_secs(60);
 /// It is a problem if a message has waited this long, or if the mailbox needs longer to become empty.
 const TOO_LONG: Duration = Duration::from_secs(300);
-/// The search for the oldest message passes over at most so many that are held or delayed.
+/// The search for the oldest message passes over at most this many that are held or delayed.
 const MOST_SKIPPED: usize = 10_000;
 
 /// Messages that wait too long.

@@ -1,9 +1,9 @@
-//! Finds the error of a dead letter in the words of its worker, and the group of letters with the same error.
+//! Extracts the error of a dead letter from its worker's output, and groups the letters that have the same error.
 
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 use pando_supervision::mail::DeadLetter;
 
-/// A group is decided by so many bytes of an error.
+/// A group is decided by this many bytes of an error.
 const COMPARED: usize = 200;
 
 /// One line that says why the last attempt failed.

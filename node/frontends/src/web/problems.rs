@@ -1,4 +1,4 @@
-//! Finds what is wrong in a cluster, why, and what helps.
+//! Finds the problems of a cluster, with their causes and remedies.
 
 mod mailboxes;
 
@@ -21,7 +21,7 @@ use super::address::PageAddress;
 use super::survey::StateSurvey;
 use super::widgets::{PageTone, counted, variant_name};
 
-/// Only so many problems are explained. The others are counted.
+/// Only this many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;
 /// Failures belong to the same problem if less than this many milliseconds lie between them.
 const SAME_PROBLEM_WITHIN: u64 = 300_000;

@@ -1,4 +1,4 @@
-//! Asks in the background for what only other nodes know, so that a dead node never holds up a page.
+//! Fetches data from other nodes in the background, so that a dead node never delays a page.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -16,7 +16,7 @@ use super::tails::{LINE_BYTES, LINES_KEPT};
 
 /// A search ends after this time with what it has found. `pando dashboard` would not wait much longer.
 const SEARCH_LIMIT: Duration = Duration::from_secs(6);
-/// The page shows so many remarks of nodes.
+/// The page shows this many remarks of nodes.
 const MOST_NOTES: usize = 10;
 
 /// One page of the lines that match.

@@ -1,4 +1,4 @@
-//! The ids of traces and spans, and how they travel: the header `traceparent` of W3C Trace Context, version 00.
+//! The ids of traces and spans, and the header `traceparent` that carries them (W3C Trace Context, version 00).
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -73,7 +73,7 @@ impl fmt::Display for TraceContext {
     }
 }
 
-/// A field of so many digits, in small letters.
+/// Parses a field of exactly `digits` lowercase hexadecimal digits.
 fn hex(field: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     (field.len() == digits && field.bytes().all(is_digit)).then(|| u128::from_str_radix(field, 16).ok())?

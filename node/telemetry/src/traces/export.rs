@@ -1,4 +1,4 @@
-//! OTLP over HTTP, by the exporter and the queue of the OpenTelemetry SDK, on a thread of its own.
+//! Exports spans as OTLP over HTTP. The exporter and the queue of the OpenTelemetry SDK run on a thread of their own.
 
 use std::borrow::Cow;
 use std::sync::Mutex;
@@ -27,7 +27,7 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// What waits is delivered within this when the node ends, or not at all.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
-/// That the collector takes nothing is said once in this time.
+/// The shortest time between two warnings that the collector takes no spans.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The way to a collector.
@@ -78,7 +78,7 @@ impl SpanSink for Exporter {
     }
 }
 
-/// An exporter whose collector may be down for days: that is said, but not for each batch.
+/// An exporter that limits its warnings, because a collector may be down for days.
 #[derive(Debug)]
 struct QuietExporter {
     exporter: SpanExporter,

@@ -1,4 +1,4 @@
-//! The spans of what the worker of one run is given: one for each attempt, from when it has it to what becomes of it.
+//! The spans of the messages that one worker handles. Each attempt has a span from its delivery to its result.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -77,7 +77,7 @@ impl Handling {
         }
     }
 
-    /// It said what became of these.
+    /// Ends the spans of the messages that the worker has settled.
     pub fn settled(&mut self, settlements: &[Settlement]) {
         for Settlement { hand, word } in settlements {
             let (outcome, error) = match word {

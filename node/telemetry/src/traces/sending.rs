@@ -1,4 +1,4 @@
-//! The span of a message that is sent, and the header by which all that follows is part of its trace.
+//! The span of a sent message, and the header that links all later spans to its trace.
 
 use std::time::SystemTime;
 
@@ -38,7 +38,7 @@ impl Traces {
     fn enter(&self, headers: &mut Headers) -> Option<(TraceContext, Option<SpanId>)> {
         let came = headers.get(TRACEPARENT).and_then(|header| TraceContext::parse(header));
         let context = came.map_or_else(|| self.begin(), TraceContext::child);
-        // One that is not wanted keeps the header that says so, and needs none otherwise.
+        // An unsampled message keeps a header that it came with, and needs none otherwise.
         if !context.sampled {
             return None;
         }

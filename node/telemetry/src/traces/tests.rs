@@ -1,4 +1,4 @@
-//! Traces without a collector: what is in them, by a sink that keeps it.
+//! Tests of the content of traces. A recording sink replaces the collector.
 
 use std::collections::BTreeMap;
 

@@ -143,7 +143,7 @@ fn show(
     table::draw(columns, rows, chosen, appearance, area, buffer);
 }
 
-/// Where keys are for another pane, the newest events are shown.
+/// Draws the events. If another pane has the focus, the newest events are shown.
 fn events(model: &Model, is_chosen: bool, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     let height = usize::from(area.height);
     let list = &model.events;

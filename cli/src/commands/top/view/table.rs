@@ -1,4 +1,4 @@
-//! Columns in the room there is.
+//! Fits the columns of a table into the available width.
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;

@@ -1,4 +1,4 @@
-//! Brings the files that a spec names into the cluster.
+//! Uploads the files that a spec names.
 
 use axum::body::Body;
 use pando_node_api::mismatch;

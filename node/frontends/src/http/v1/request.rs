@@ -1,4 +1,4 @@
-//! What every handler gets: an authenticated request, and the means to read its parts.
+//! The authenticated request that every handler gets, with methods to read its path, parameters and body.
 
 use std::fmt::Display;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! What all streamed answers need to pass through a proxy.
+//! The headers and keep-alive interval that let streamed answers pass through a proxy.
 
 use std::time::Duration;
 

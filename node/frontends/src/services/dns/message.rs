@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-/// Clients may keep an answer for so many seconds, whether it is positive or negative.
+/// Clients may keep an answer for this many seconds, whether it is positive or negative.
 pub const TTL: u32 = 1;
 /// The longest query that is read over UDP.
 pub const QUERY_BYTES: u16 = 4_096;
@@ -74,7 +74,7 @@ pub struct DnsQuery {
     pub kind: u16,
     /// The size that the client offers, and its flags.
     edns: Option<(u16, u16)>,
-    /// Set if the query is refused without a look at the zone.
+    /// Set if the query is refused without a lookup in the zone.
     pub error: Option<ErrorCode>,
 }
 

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::message::{A, AAAA, ANY, ErrorCode, Record, SOA, SRV, TTL, is_name};
 
-/// An answer names at most so many instances, which are chosen at random.
+/// An answer names at most this many instances, which are chosen at random.
 const MOST_INSTANCES: usize = 100;
 /// The time to look up the host name of a node.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(1);

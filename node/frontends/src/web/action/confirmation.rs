@@ -20,7 +20,7 @@ use crate::web::pages::{PageContent, PageVisit};
 use crate::web::survey::StateSurvey;
 use crate::web::widgets::{counted, excerpt, hidden, number, sentence, size, variant_name};
 
-/// The page names so many of the affected children or messages.
+/// The page names this many of the affected children or messages.
 const NAMED: usize = 8;
 
 /// What an action would do now.

@@ -1,4 +1,5 @@
-//! Which dead letters an address means. The list and the actions share this, so an action affects what the list showed.
+//! Selects the dead letters that a page address names. The list and the actions share this code, so an action affects
+//! the letters that the list showed.
 
 use std::borrow::Cow;
 
@@ -13,7 +14,7 @@ use crate::web::pages::PageVisit;
 /// The parameters that select dead letters.
 pub const FILTERS: [&str; 5] = ["number", "ticked", "cause", "text", "error"];
 
-/// The filter searches so many bytes of each payload, which keeps it quick for 100,000 letters.
+/// The filter searches this many bytes of each payload, which keeps it quick for 100,000 letters.
 const PAYLOAD_SEARCHED: usize = 1 << 10;
 
 /// The numbers of the selected dead letters, in ascending order.

@@ -18,7 +18,7 @@ use crate::web::widgets::{
 
 /// The largest groups are shown.
 const GROUPS_SHOWN: usize = 10;
-/// A row shows so many bytes of a payload.
+/// A row shows this many bytes of a payload.
 const PAYLOAD_SHOWN: usize = 80;
 
 /// A dead letter with its number.

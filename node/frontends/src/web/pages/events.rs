@@ -1,4 +1,4 @@
-//! What happened, the newest first.
+//! The list of events, the newest first.
 
 use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};

@@ -1,4 +1,4 @@
-//! What the page of a child adds if it is a job.
+//! The part of a child's page that only jobs have.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

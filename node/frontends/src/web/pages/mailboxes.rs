@@ -16,7 +16,7 @@ use crate::web::widgets::{
     since, size, sortable_table, table, variant_name,
 };
 
-/// The page of a mailbox shows so many waiting messages, and so many workers.
+/// The page of a mailbox shows this many waiting messages, and this many workers.
 pub(super) const SHOWN: usize = 20;
 
 pub fn list_page(visit: &PageVisit) -> PageContent {

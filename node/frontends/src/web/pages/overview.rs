@@ -1,4 +1,4 @@
-//! The first page: what is wrong, why, and what helps.
+//! The first page. It lists the problems of the cluster with their causes and remedies.
 
 use maud::{Markup, html};
 use pando_protocol::view::{NodeState, TreeRow};

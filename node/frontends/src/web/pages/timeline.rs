@@ -17,9 +17,9 @@ use crate::web::widgets::{PageTone, badge, card, counted, excerpt, member_link, 
 
 /// The periods in minutes that the page offers. The first is the default.
 const PERIODS: [u64; 4] = [15, 2, 5, 60];
-/// The page shows so many rows. Those with the most failures stay.
+/// The page shows this many rows. Those with the most failures stay.
 const MOST_ROWS: usize = 100;
-/// The table names so many of the newest endings.
+/// The table names this many of the newest endings.
 const ENDINGS_NAMED: usize = 10;
 
 /// The runs of one child on one node.

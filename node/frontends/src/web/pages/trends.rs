@@ -8,7 +8,7 @@ use crate::web::plots::{Plot, TimeAxis, TimeMark, Unit, clock};
 use crate::web::survey::StateSurvey;
 use crate::web::widgets::{PageTone, badge, card, number};
 
-/// The card names so many of the newest marks.
+/// The card names this many of the newest marks.
 const MARKS_NAMED: usize = 6;
 
 /// The title of a plot, its unit, and its metrics with their names.
