@@ -14,7 +14,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
     for folder in ["protocol/src", "node/supervision/src"] {
         // The types in these places only ever become JSON.
         let is_json = |file: &PathBuf| {
-            ["json.rs", "child"].iter().any(|name| file.starts_with(root.join("protocol/src").join(name)))
+            ["types/json.rs", "worker/child"].iter().any(|name| file.starts_with(root.join("protocol/src").join(name)))
         };
         for file in sources(&root.join(folder)).into_iter().filter(|file| !is_json(file)) {
             let text = fs::read_to_string(&file).unwrap();

@@ -11,9 +11,7 @@ pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to
         Some(run) if run.node == *node => why_forbidden(cluster, child, to),
         _ => Some(format!("the cluster knows no run of it on {node} any more")),
     };
-    why.map_or(Ok(()), |why| {
-        Err(Rejection::WrongState { path: child.clone(), why: format!("may not send to {to}: {why}") })
-    })
+    why.map_or(Ok(()), |why| Err(Rejection::forbidden_send(child.clone(), to, &why)))
 }
 
 /// A child may use the mailboxes in its `sends_to`. If it has no `user`, it may also use those of its own tree.
