@@ -5,7 +5,7 @@
 //!   handshake of a voter ─────────► any other node ───────┘
 //! ```
 //!
-//! [`pando_node_host::transport::affiliation`] compares the ids in the handshakes of two nodes.
+//! [`pando_node_host::transport::cluster_id_check`] compares the ids in the handshakes of two nodes.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_host::directory::Directory;
 use pando_node_host::disk::{Disk, remedy};
-use pando_node_host::transport::Affiliation;
+use pando_node_host::transport::ClusterIdCheck;
 use pando_protocol::added;
 use pando_protocol::ids::ClusterId;
 use pando_supervision::Command;
@@ -38,7 +38,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 /// Fails if another cluster has superseded the cluster of this folder.
 #[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
-pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {
+pub fn load(config: &Config, directory: &Directory, cluster_id_check: &ClusterIdCheck) -> Result<()> {
     if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
         pando_node_host::restart::forbid_restart();
         bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
@@ -52,26 +52,28 @@ pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -
             None
         }
     };
-    affiliation.configure(&config.name, &config.advertise, &config.voters);
+    cluster_id_check.configure(&config.name, &config.advertise, &config.voters);
     let members = directory.watch().borrow().members.members.clone();
-    affiliation.update(|card| (card.cluster, card.members) = (stored, members));
+    cluster_id_check.update(|handshake| (handshake.cluster, handshake.members) = (stored, members));
     Ok(())
 }
 
 /// Keeps the members in this node's handshake current, and saves its cluster id.
-pub fn keep(affiliation: Affiliation, directory: &Directory, disk: Disk) -> impl Future<Output = ()> + use<> {
-    let (mut known, mut card, mut saved) = (directory.watch(), affiliation.watch(), affiliation.id());
+pub fn keep(cluster_id_check: ClusterIdCheck, directory: &Directory, disk: Disk) -> impl Future<Output = ()> + use<> {
+    let (mut known, mut handshake, mut saved) = (directory.watch(), cluster_id_check.watch(), cluster_id_check.id());
     let show_members = async move {
         loop {
             let members = known.borrow_and_update().members.members.clone();
-            affiliation.update(|card| card.members = members);
+            cluster_id_check.update(|handshake| handshake.members = members);
             if known.changed().await.is_err() {
                 return;
             }
         }
     };
     let save_id = async move {
-        while let Ok(Some(id)) = card.wait_for(|card| card.cluster != saved).await.map(|card| card.cluster) {
+        while let Ok(Some(id)) =
+            handshake.wait_for(|handshake| handshake.cluster != saved).await.map(|handshake| handshake.cluster)
+        {
             tracing::info!(%id, "this node knows its cluster id");
             save(&disk, FILE, format!("{id}\n")).await;
             saved = Some(id);
@@ -81,16 +83,16 @@ pub fn keep(affiliation: Affiliation, directory: &Directory, disk: Disk) -> impl
 }
 
 /// Runs on a voter. It takes the id from the state, and shows in the handshake whether a leader confirms that state.
-pub async fn follow_state(affiliation: Affiliation, control: Control, freshness: FreshnessTracker) {
+pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, freshness: FreshnessTracker) {
     let take_id = async {
         let id = identify(&control).await;
-        affiliation.update(|card| card.cluster = id.or(card.cluster));
+        cluster_id_check.update(|handshake| handshake.cluster = id.or(handshake.cluster));
     };
     let show_confirmation = async {
         let (mut seen, mut leadership) = (freshness.watch(), control.leadership.clone());
         loop {
             let is_confirmed = seen.borrow_and_update().leader.is_some();
-            affiliation.update(|card| card.is_confirmed = is_confirmed);
+            cluster_id_check.update(|handshake| handshake.is_confirmed = is_confirmed);
             tokio::select! {
                 biased;
                 changed = seen.changed() => if changed.is_err() { return },
@@ -110,8 +112,8 @@ pub async fn follow_state(affiliation: Affiliation, control: Control, freshness:
 }
 
 /// Waits until another cluster claims this node, and notes that in the data folder. Returns why the node must end.
-pub async fn until_superseded(affiliation: &Affiliation, disk: &Disk) -> String {
-    let why = affiliation.superseded().await;
+pub async fn until_superseded(cluster_id_check: &ClusterIdCheck, disk: &Disk) -> String {
+    let why = cluster_id_check.superseded().await;
     pando_node_host::restart::forbid_restart();
     _ = tokio::time::timeout(WRITE_LIMIT, save(disk, SUPERSEDED, format!("{why}\n"))).await;
     with_advice(&why, disk.folder())

@@ -218,7 +218,7 @@ fn messages_between_nodes(golden: &mut Golden) {
     let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
     golden.values(
         "Card",
-        &[pando_node_host::transport::affiliation::Card {
+        &[pando_node_host::transport::cluster_id_check::Handshake {
             cluster,
             address,
             members: vec![member],
@@ -335,7 +335,7 @@ fn members_file(golden: &mut Golden) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join(directory::FILE), bytes).unwrap();
         let known = Directory::open(former.path(), BTreeMap::new()).watch().borrow().clone();
-        assert_eq!(known, KnownMembers { members: members.clone(), is_told: false });
+        assert_eq!(known, KnownMembers { members: members.clone(), is_announced: false });
     }
 }
 

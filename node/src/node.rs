@@ -17,7 +17,7 @@ use pando_node_api::read_queue::ReadQueue;
 use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
-use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, take_beat};
+use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, forward_beat};
 use pando_node_frontends::http;
 use pando_node_frontends::services::{self, DnsSockets, ServiceSetup};
 use pando_node_frontends::web::Dashboard;
@@ -98,7 +98,7 @@ impl StartedNode {
             tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
         // Simulated children have no processes that could connect.
-        let node_socket = pando_node_host::played::surroundings().is_none().then(NodeSocket::open).transpose();
+        let node_socket = pando_node_host::simulated::simulator().is_none().then(NodeSocket::open).transpose();
         let node_socket = node_socket.context("cannot open the socket through which children send")?;
         let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
         let runner = RunnerParts::start(claim, sessions.clone(), socket_name, &resources, &mut tasks).await?;
@@ -123,7 +123,7 @@ impl StartedNode {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
         // Simulated children use no memory or CPU, and a simulation needs no plots.
-        if pando_node_host::played::surroundings().is_none() {
+        if pando_node_host::simulated::simulator().is_none() {
             let counts = resources.service_counts.clone();
             let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
             tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(Box::new(connections))), &Pool::Work.handle());
@@ -144,7 +144,7 @@ impl StartedNode {
 /// Starts to keep the leases of runners, to accept obituaries and to derive the routes of services.
 fn serve_sessions(
     control: Control,
-    died: mpsc::Receiver<liveness::Notice>,
+    died: mpsc::Receiver<liveness::ReceivedObituary>,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
@@ -166,7 +166,7 @@ fn serve_api(
 ) -> (Arc<Api>, Arc<Dashboard>) {
     let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
     let (control, lease_task) = sessions.clone().unzip();
-    let (freshness, upkeep) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
+    let (freshness, freshness_ends) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
     let api = Arc::new(Api {
         own: config.name.clone(),
         cluster: cluster.clone(),
@@ -191,14 +191,15 @@ fn serve_api(
         troubles: resources.troubles.clone(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
-        let identify = crate::cluster_id::follow_state(peers.affiliation().clone(), control.clone(), freshness.clone());
+        let identify =
+            crate::cluster_id::follow_state(peers.cluster_id_check().clone(), control.clone(), freshness.clone());
         tasks.spawn(until_stopped(stop, identify));
         tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
         let follow = pando_node_api::file_upkeep::run(resources.files.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
-    if let Some((control, upkeep)) = control.zip(upkeep) {
-        tasks.spawn(until_stopped(stop, api.clone().keep_fresh(control, upkeep)));
+    if let Some((control, freshness_ends)) = control.zip(freshness_ends) {
+        tasks.spawn(until_stopped(stop, api.clone().keep_fresh(control, freshness_ends)));
     }
     let dashboard = Dashboard::new(api.clone());
     let handlers = StreamHandlers {
@@ -250,7 +251,7 @@ fn serve_http(
         node: config.name.clone(),
         state: api.control.clone().zip(api.freshness.clone()),
         memory: memory.clone(),
-        scrapes: ReadQueue::new(http::PATIENCE),
+        scrapes: ReadQueue::new(http::SCRAPE_QUEUE_LIMIT),
         private_metrics: config.private_metrics,
         children: api.children.clone(),
         services: resources.service_counts.clone(),
@@ -281,12 +282,16 @@ impl RunnerParts {
         let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
         let (children, events) = launch_children(resources, lock, mark, node_socket).await?;
-        let telling =
-            keep_guard_updated(children.clone(), config.name.clone(), directory.clone(), peers.affiliation().clone());
+        let telling = keep_guard_updated(
+            children.clone(),
+            config.name.clone(),
+            directory.clone(),
+            peers.cluster_id_check().clone(),
+        );
         tasks.spawn(until_stopped(stop, telling));
         let own_voter = sessions.map(|(control, lease_task)| OwnVoter {
             name: config.name.clone(),
-            beat: Arc::new(move |beat, answer| take_beat(&control.own, beat, answer, &control, &lease_task)),
+            beat: Arc::new(move |beat, answer| forward_beat(&control.own, beat, answer, &control, &lease_task)),
         });
         let is_voter = config.takes_part() && !config.joins;
         let facts = Facts {
@@ -297,13 +302,17 @@ impl RunnerParts {
             slots: config.slots,
             pid: resources.host.pid(),
         };
-        let (voters, heard, links) =
+        let (voters, voter_events, links) =
             connect(own_voter, &resources.build, peers, directory, &resources.troubles.detours, tuning.dial, stop);
         let voters = voters.with_window(resources.memory.for_deliveries());
         let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
         let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
-        let feeds =
-            Feeds { heard, children: events, stop_requested: CancellationToken::new(), stop: CancellationToken::new() };
+        let feeds = Feeds {
+            voter_events,
+            children: events,
+            stop_requested: CancellationToken::new(),
+            stop: CancellationToken::new(),
+        };
         Ok(Self { runner, handle, feeds, children, links })
     }
 }

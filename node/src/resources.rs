@@ -110,9 +110,9 @@ impl Resources {
         tasks.spawn(until_stopped(&stop, renewal.run()));
         tasks.spawn(until_stopped(&stop, disk.clone().watch()));
         let directory = Directory::open(&config.data, config.voters.clone());
-        tasks.spawn(directory.clone().keep(disk.clone(), stop.clone()).boxed());
-        cluster_id::load(&config, &directory, peers.affiliation())?;
-        tasks.spawn(until_stopped(&stop, cluster_id::keep(peers.affiliation().clone(), &directory, disk.clone())));
+        tasks.spawn(directory.clone().persist(disk.clone(), stop.clone()).boxed());
+        cluster_id::load(&config, &directory, peers.cluster_id_check())?;
+        tasks.spawn(until_stopped(&stop, cluster_id::keep(peers.cluster_id_check().clone(), &directory, disk.clone())));
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
         let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());

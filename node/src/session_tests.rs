@@ -9,7 +9,7 @@ use pando_node_host::directory::Directory;
 use pando_node_host::transport::IncomingStream;
 use pando_node_host::transport::detour::Detours;
 use pando_node_host::transport::fixture::{Cluster, LIMIT};
-use pando_node_runner::voters::{Heard, connect};
+use pando_node_runner::voters::{VoterEvent, connect};
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::message::Channel;
@@ -50,7 +50,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
         sender.send(message.clone()).await.unwrap();
         let next = async {
             loop {
-                if let Heard::Message(_, message) = received.recv().await.expect("a word") {
+                if let VoterEvent::Message(_, message) = received.recv().await.expect("a word") {
                     return message;
                 }
             }

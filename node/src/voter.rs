@@ -62,8 +62,8 @@ impl ControlPlane {
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
         let VoterStorage { log, snapshots, published, events, instruments, election } = storage;
         // No follower answers between two heartbeats of an idle leader.
-        let is_followed = leadership::is_followed(&raft, config.times.heartbeat * 2);
-        let (control, ends) = Control::new(config.name.clone(), published.clone(), events, instruments, is_followed);
+        let quorum_check = leadership::quorum_check(&raft, config.times.heartbeat * 2);
+        let (control, ends) = Control::new(config.name.clone(), published.clone(), events, instruments, quorum_check);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
         parts.propose(ends.proposals, ends.mail, memory, troubles.clock.clone());
         parts.lead(ends.proofs, credentials, directory, &election);
@@ -81,10 +81,10 @@ impl ControlPlane {
             log: log.clone(),
             snapshots: snapshots.clone(),
             limits: Limits::for_size(config.log_bytes),
-            kept: ends.on_disk,
+            on_disk: ends.on_disk,
         };
         let evidence = Evidence::default();
-        if peers.affiliation().id().is_some() {
+        if peers.cluster_id_check().id().is_some() {
             evidence.note();
         }
         let beginning = beginning(config, &evidence);
@@ -98,11 +98,11 @@ impl ControlPlane {
             config.times.election_max * 2,
             state_ended,
         );
-        let (affiliation, disk) = (peers.affiliation().clone(), disk.clone());
+        let (cluster_id_check, disk) = (peers.cluster_id_check().clone(), disk.clone());
         let follow = async move {
             tokio::select! {
                 biased;
-                why = crate::cluster_id::until_superseded(&affiliation, &disk) => Err(why),
+                why = crate::cluster_id::until_superseded(&cluster_id_check, &disk) => Err(why),
                 ended = follow => ended,
             }
         };
@@ -181,7 +181,7 @@ impl VoterStorage {
                  record was never acknowledged, and the leader sends any missing entries, so there is nothing to do"
             );
         }
-        let log = log.noting(instruments.sync.clone());
+        let log = log.with_metrics(instruments.sync.clone());
         let snapshot = published.borrow().applied.map(|applied| applied.index);
         log.ensure_follows(snapshot).context("cannot use the log")?;
         log.ensure_known_rules(snapshot, rules.known).context("cannot use the log")?;
@@ -207,7 +207,7 @@ async fn start_raft(
     let (deadlines, progress) = (Deadlines::of(times.heartbeat, times.election_max), instruments.replication.clone());
     let network = Network { peers: peers.clone(), deadlines, election: election.clone(), progress };
     let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
-    Raft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.noting(instruments.clone()))
+    Raft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.with_metrics(instruments.clone()))
         .await
         .map_err(|error| anyhow!("raft does not start: {}", error.fatal().map_or_else(|| error.to_string(), reason)))
 }
@@ -247,7 +247,7 @@ impl VoterTasks<'_> {
             proposals: proposed,
             mail: mailed,
             wall,
-            doubts_nodes_for: config.times.lease + MARGIN + Duration::from_secs(1),
+            job_hold_time: config.times.lease + MARGIN + Duration::from_secs(1),
             took: instruments.commit.clone(),
             capacities,
             stop: stop.clone(),
@@ -284,8 +284,8 @@ impl VoterTasks<'_> {
     }
 }
 
-fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
-    bootstrap::Beginning {
+fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::BootstrapSettings {
+    bootstrap::BootstrapSettings {
         own: config.name.clone(),
         configured: config.voters.clone(),
         joins: config.joins,
@@ -300,7 +300,7 @@ fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
 async fn run_vital_tasks(
     raft: Raft,
     peers: Peers,
-    beginning: bootstrap::Beginning,
+    beginning: bootstrap::BootstrapSettings,
     retention: Retention,
     follow: impl Future<Output = Result<(), String>>,
     fail: watch::Sender<Option<String>>,
@@ -338,7 +338,7 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) 
             _ => None,
         }
     };
-    capacities.keep(members, ask).await;
+    capacities.poll(members, ask).await;
 }
 
 /// A member has this long to say how much it can hold.

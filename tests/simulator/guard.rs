@@ -148,7 +148,7 @@ impl Guard {
                     started.push(order.run);
                 }
                 GuardAction::Refuse(_) => self.output.clear(),
-                GuardAction::Tell(message) => {
+                GuardAction::NotifyNode(message) => {
                     if let FromGuard::Gone { session } = message {
                         trace(format!("n{}: nothing is left of session {session}", self.machine + 1));
                     }

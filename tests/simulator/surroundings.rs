@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use pando_node_host::played::{Connections, PlayedStream, Surroundings, Work};
+use pando_node_host::simulated::{Connections, SimulatedStream, Simulator, Work};
 use quinn::AsyncUdpSocket;
 
 use crate::network::{self, Network};
@@ -81,7 +81,7 @@ pub fn violate(promise: &'static str, details: String) {
 /// What the nodes get in place of threads and sockets.
 pub struct Played;
 
-impl Surroundings for Played {
+impl Simulator for Played {
     fn wait(&self, work: Work) -> BoxFuture<'static, ()> {
         let (machine, takes) = {
             let mut shared = shared();
@@ -107,7 +107,7 @@ impl Surroundings for Played {
         network::tcp::listen(machine)
     }
 
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn PlayedStream>>> {
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
         let machine = shared().current;
         Box::pin(network::tcp::connect(machine, address))
     }

@@ -78,7 +78,7 @@ impl World {
     fn new(seed: u64, folder: &Path) -> Self {
         c_library::seed(seed);
         c_library::set_wall_clock(FIRST_WALL_MS);
-        pando_node_host::played::install(&Played);
+        pando_node_host::simulated::install(&Played);
         shared().random = Random::new(seed, 4);
         let setup = Setup::of(seed);
         let nodes = setup.machines.len();

@@ -41,7 +41,7 @@ impl Api {
         self.ensure_may_call(caller, &call).await?;
         caller.sign(&mut call);
         if !call.is_stream() {
-            return self.answer_once(call).await.map_err(|refusal| self.peers.affiliation().explain(refusal));
+            return self.answer_once(call).await.map_err(|refusal| self.peers.cluster_id_check().explain(refusal));
         }
         let (api, holder) = (self.clone(), caller.clone());
         Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
@@ -61,7 +61,7 @@ impl Api {
     /// Answers a call that this node makes itself, so there are no permissions to check.
     pub(super) async fn own_reply(&self, call: Call) -> Answer {
         let answered = Box::pin(self.answer_once(call)).await;
-        answered.map_err(|refusal| self.peers.affiliation().explain(refusal))?.into_reply().await
+        answered.map_err(|refusal| self.peers.cluster_id_check().explain(refusal))?.into_reply().await
     }
 
     /// Answers a query.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use pando_node_consensus::control::Control;
-use pando_node_consensus::freshness::Upkeep;
+use pando_node_consensus::freshness::FreshnessEnds;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use tokio::time::Instant;
@@ -26,12 +26,12 @@ const PROMPT: Duration = Duration::from_millis(300);
 
 impl Api {
     /// Keeps the freshness of this voter's state current, and answers the questions about it.
-    pub fn keep_fresh(self: Arc<Self>, control: Control, upkeep: Upkeep) -> BoxFuture<'static, ()> {
-        Box::pin(self.answer_freshness(control, upkeep))
+    pub fn keep_fresh(self: Arc<Self>, control: Control, freshness_ends: FreshnessEnds) -> BoxFuture<'static, ()> {
+        Box::pin(self.answer_freshness(control, freshness_ends))
     }
 
-    async fn answer_freshness(self: Arc<Self>, control: Control, upkeep: Upkeep) {
-        let Upkeep { mut questions, seen } = upkeep;
+    async fn answer_freshness(self: Arc<Self>, control: Control, freshness_ends: FreshnessEnds) {
+        let FreshnessEnds { mut questions, seen } = freshness_ends;
         let mut tried: Option<Instant> = None;
         let mut unasked = Instant::now();
         loop {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use pando_node_consensus::control::{Control, Leader, Urgency};
+use pando_node_consensus::control::{Control, Leader, Proof};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::message::{Answer, Call};
 use pando_protocol::rejection::Rejection;
@@ -149,7 +149,7 @@ impl Api {
     }
 
     async fn act_proven(&self, control: &Control, call: &Call, end: Instant) -> AttemptOutcome {
-        if !control.prove(urgency(call)).await {
+        if !control.prove(proof_kind(call)).await {
             return AttemptOutcome::NotDone("no majority of the voters confirms this node as leader".into());
         }
         match tokio::time::timeout_at(end, self.act(control, call.clone())).await {
@@ -174,7 +174,7 @@ impl Api {
         let Some(control) = self.control.as_ref().filter(|control| control.leads()) else {
             return LeaderOutcome::NotLeader;
         };
-        if !control.prove(urgency(&call)).await {
+        if !control.prove(proof_kind(&call)).await {
             return LeaderOutcome::NotLeader;
         }
         self.act(control, call).await
@@ -203,8 +203,8 @@ fn try_limit(call: &Call, otherwise: Duration) -> Duration {
 
 /// A read needs a proof of leadership that begins after it arrived. A write needs a recent one. Otherwise a leader
 /// without a majority would append the write, and its outcome would be unknown.
-fn urgency(call: &Call) -> Urgency {
-    if matches!(call, Call::Write(_)) { Urgency::OfLate } else { Urgency::Now }
+fn proof_kind(call: &Call) -> Proof {
+    if matches!(call, Call::Write(_)) { Proof::RecentHeartbeat } else { Proof::Linearizable }
 }
 
 /// The refusal for a client if no leader was found.

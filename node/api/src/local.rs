@@ -4,7 +4,7 @@ use std::io;
 
 use pando_node_host::disk::{Disk, DiskSpace};
 use pando_node_host::peer::PeerItem;
-use pando_node_host::threads::{DiskThreads, DropAside};
+use pando_node_host::threads::{DiskThreads, DropOnDiskThread};
 use pando_node_runner::children::RunBoard;
 pub use pando_node_runner::{Presence, Signalled};
 use pando_node_runner::{RunnerHandle, logs};
@@ -41,9 +41,9 @@ impl LocalChildren {
         self.runner.presence()
     }
 
-    /// The room on the disk of the data folder; `None` where the kernel does not tell.
-    pub fn room(&self) -> Option<DiskSpace> {
-        self.disk.room()
+    /// The free space on the disk of the data folder. It is `None` if the kernel does not report it.
+    pub fn disk_space(&self) -> Option<DiskSpace> {
+        self.disk.space()
     }
 
     /// Sends a signal to what runs here at `path`.
@@ -70,14 +70,14 @@ impl LocalChildren {
     pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
         let Self { node, disk, .. } = self.clone();
         let reader = DiskThreads::Read.run(move || logs::LogReader::open(disk.folder(), node, request)).await?;
-        Ok(LocalLines { reader: Some(DropAside::new(reader)) })
+        Ok(LocalLines { reader: Some(DropOnDiskThread::new(reader)) })
     }
 }
 
 /// Log lines that are read from disk as they are asked for.
 #[derive(Debug)]
 pub struct LocalLines {
-    reader: Option<DropAside<logs::LogReader>>,
+    reader: Option<DropOnDiskThread<logs::LogReader>>,
 }
 
 impl LocalLines {

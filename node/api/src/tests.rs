@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_node_consensus::control::{ControlEnds, IsFollowed, Leader, Proposal, Published};
+use pando_node_consensus::control::{ControlEnds, Leader, Proposal, Published, QuorumCheck};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::transport::IncomingStream;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
@@ -34,7 +34,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
     state.head.rules = pando_supervision::RULES;
     let (_, published) = watch::channel(Published { cluster: state, applied: None, membership, at, panics: 0 });
     let (control, ends) =
-        Control::new(own.clone(), published, Default::default(), Default::default(), IsFollowed::by(|| true));
+        Control::new(own.clone(), published, Default::default(), Default::default(), QuorumCheck::new(|| true));
     let api = Api {
         memory: Memory::new(None),
         reads: Default::default(),
@@ -57,7 +57,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         children: LocalChildren::new(
             own,
             pando_node_host::disk::Disk::new(PathBuf::new()),
-            RunnerHandle::to_nobody(),
+            RunnerHandle::detached(),
             Default::default(),
         ),
         traces: Traces::off(),

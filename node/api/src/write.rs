@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_node_consensus::control::{Control, NotProposed, Urgency};
+use pando_node_consensus::control::{Control, NotProposed, Proof};
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Answer, Call, Change, Freshness, Reply, Write};
@@ -65,7 +65,7 @@ impl Api {
             Some(control)
                 if control.leads()
                     && writes.iter().all(|write| versions::is_plain(control, &write.change))
-                    && control.prove(Urgency::OfLate).await =>
+                    && control.prove(Proof::RecentHeartbeat).await =>
             {
                 self.write_at_once(control, writes).await
             }

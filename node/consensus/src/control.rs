@@ -48,7 +48,7 @@ pub struct Control {
     /// The queue of requests for a proof of leadership.
     proofs: mpsc::Sender<ProofRequest>,
     /// Checks whether a majority has recently answered this leader, which is proof enough for a write.
-    is_followed: IsFollowed,
+    quorum_check: QuorumCheck,
     /// The queue of requests that list members or transfer leadership.
     questions: mpsc::Sender<RaftQuestion>,
     /// The queue of requests that change the members of the Raft group.
@@ -97,8 +97,8 @@ pub struct Proposal {
     pub command: Command,
     /// The length of the encoded command, in bytes.
     pub bytes: usize,
-    /// The [`Leadership::round`] in which the command may be written. `None` allows any epoch.
-    pub round: Option<u64>,
+    /// The [`Leadership::epoch`] in which the command may be written. `None` allows any epoch.
+    pub epoch: Option<u64>,
     /// Receives the outcome of the command, once this node has applied it.
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
     /// The proposal's share of a byte budget of the [`MailLane`]. It is released when the proposal is answered or
@@ -109,11 +109,11 @@ pub struct Proposal {
 impl Proposal {
     /// Creates a proposal and the receiver of its outcome. The command is measured here, on the caller's thread, to
     /// save the proposer that work.
-    pub fn new(command: Command, round: Option<u64>) -> (Self, oneshot::Receiver<Result<Outcome, NotProposed>>) {
+    pub fn new(command: Command, epoch: Option<u64>) -> (Self, oneshot::Receiver<Result<Outcome, NotProposed>>) {
         // The proposer refuses a command that cannot be encoded as too large.
         let bytes = pando_protocol::codec::encoded_length(&command).unwrap_or(usize::MAX);
         let (reply, outcome) = oneshot::channel();
-        (Self { command, bytes, round, reply, permit: None }, outcome)
+        (Self { command, bytes, epoch, reply, permit: None }, outcome)
     }
 
     /// Whether the command sends messages to a mailbox. The proposer writes such commands after all others.
@@ -197,7 +197,7 @@ const WRITE_BUDGET_KIB: usize = 8 << 10;
 #[derive(Debug)]
 pub struct ProofRequest {
     /// The kind of proof that the caller needs.
-    pub urgency: Urgency,
+    pub proof_kind: Proof,
     /// Receives `true` once a majority has answered a round of heartbeats that began after the request, and this node
     /// has applied the entries that the kind of proof requires. Receives `false` if the proof fails.
     pub reply: oneshot::Sender<bool>,
@@ -205,37 +205,37 @@ pub struct ProofRequest {
 
 /// Checks whether a majority has recently answered this leader. A write can use it without waking Raft's thread.
 #[derive(Clone)]
-pub struct IsFollowed(Arc<dyn Fn() -> bool + Send + Sync>);
+pub struct QuorumCheck(Arc<dyn Fn() -> bool + Send + Sync>);
 
-impl IsFollowed {
+impl QuorumCheck {
     /// Creates a check that calls this function.
-    pub fn by(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub fn new(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }
 }
 
-impl fmt::Debug for IsFollowed {
+impl fmt::Debug for QuorumCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("IsFollowed")
+        f.write_str("QuorumCheck")
     }
 }
 
 /// A kind of proof that this node still leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Urgency {
+pub enum Proof {
     /// A majority answers the next regular round of heartbeats, which serves all waiting requests. Beats use this
     /// proof. The newest entries of this leader may not be applied yet.
-    Regular,
-    /// Like [`Self::Regular`], but the leader starts a round of heartbeats at once. The beats of a large cluster use
+    NextHeartbeat,
+    /// Like [`Self::NextHeartbeat`], but the leader starts a round of heartbeats at once. The beats of a large cluster use
     /// this proof.
-    Prompt,
+    ImmediateHeartbeat,
     /// A majority answers a round of heartbeats that starts at once, and all committed entries are applied. Reads use
     /// this proof.
-    Now,
-    /// A majority has answered recently. If it has not, this works like [`Self::Now`]. Writes use this proof, although
+    Linearizable,
+    /// A majority has answered recently. If it has not, this works like [`Self::Linearizable`]. Writes use this proof, although
     /// they are safe without one. It makes a leader without a majority refuse a write, instead of leaving the outcome
     /// unknown.
-    OfLate,
+    RecentHeartbeat,
 }
 
 /// A request that lists the members of the Raft group, or that transfers leadership.
@@ -333,7 +333,7 @@ pub struct Leadership {
     /// Whether this node leads and has applied the first entry of its own term. It may still have lost its majority.
     pub leads: bool,
     /// The number of times that this process has become the leader. It tells two consecutive leaderships apart.
-    pub round: u64,
+    pub epoch: u64,
     /// Whether this node is a voter, or will be one once the cluster is created. It is false for a learner, a removed
     /// voter and a node that waits to be added. Such a node answers no request from its own state, which may stay
     /// outdated forever.
@@ -359,7 +359,7 @@ impl Control {
         published: watch::Receiver<Published>,
         events: EventFeed,
         instruments: Instruments,
-        is_followed: IsFollowed,
+        quorum_check: QuorumCheck,
     ) -> (Self, ControlEnds) {
         let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
         let (mail, mailed) = MailLane::new();
@@ -367,7 +367,7 @@ impl Control {
         let (questions, asked) = mpsc::channel(QUESTIONS_WAITING);
         let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
         let without_since = Some(Instant::now());
-        let unknown = Leadership { leader: None, term: 0, leads: false, round: 0, votes: true, without_since };
+        let unknown = Leadership { leader: None, term: 0, leads: false, epoch: 0, votes: true, without_since };
         let ends = ControlEnds {
             proposals: proposed,
             mail: mailed,
@@ -382,7 +382,7 @@ impl Control {
             proposals,
             mail,
             proofs,
-            is_followed,
+            quorum_check,
             questions,
             changes,
             published,
@@ -430,10 +430,10 @@ impl Control {
         }
     }
 
-    /// The epoch of this node's leadership, or `None` if it does not lead. See [`Leadership::round`].
-    pub fn led_round(&self) -> Option<u64> {
+    /// The epoch of this node's leadership, or `None` if it does not lead. See [`Leadership::epoch`].
+    pub fn leader_epoch(&self) -> Option<u64> {
         let leadership = self.leadership.borrow();
-        leadership.leads.then_some(leadership.round)
+        leadership.leads.then_some(leadership.epoch)
     }
 
     /// Whether this node is a voter: see [`Leadership::votes`].
@@ -454,8 +454,8 @@ impl Control {
     }
 
     /// Works like [`Self::propose_in`], but returns the receiver of the outcome instead of waiting for it.
-    pub async fn submit_in(&self, round: u64, command: Command) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
-        self.send(command, Some(round)).await
+    pub async fn submit_in(&self, epoch: u64, command: Command) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
+        self.send(command, Some(epoch)).await
     }
 
     /// Queues a client's write for the proposer, behind earlier ones, and returns the receiver of its outcome.
@@ -470,15 +470,15 @@ impl Control {
         self.send(command, None).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
 
-    /// Works like [`Self::propose`] for a command that is valid only in the leadership `round` of this node. If that
+    /// Works like [`Self::propose`] for a command that is valid only in the leadership `epoch` of this node. If that
     /// leadership is over, the error is [`NotProposed::NotLeader`].
-    pub async fn propose_in(&self, round: u64, command: Command) -> Result<Outcome, NotProposed> {
-        self.send(command, Some(round)).await.await.unwrap_or(Err(NotProposed::Unknown))
+    pub async fn propose_in(&self, epoch: u64, command: Command) -> Result<Outcome, NotProposed> {
+        self.send(command, Some(epoch)).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
 
-    async fn send(&self, command: Command, round: Option<u64>) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
+    async fn send(&self, command: Command, epoch: Option<u64>) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         let mail = mail_bytes(&command);
-        let (mut proposal, outcome) = Proposal::new(command, round);
+        let (mut proposal, outcome) = Proposal::new(command, epoch);
         if mail.is_none() && matches!(proposal.command, Command::Write(_)) {
             proposal.permit = reserve(&self.mail.write_budget, proposal.bytes as u64, WRITE_BUDGET_KIB).await;
         }
@@ -490,16 +490,16 @@ impl Control {
         outcome
     }
 
-    /// Proves that this node still leads, and returns whether that succeeded. See [`Urgency`] for the kinds of proof.
-    pub async fn prove(&self, urgency: Urgency) -> bool {
-        (urgency == Urgency::OfLate && (self.is_followed.0)())
-            || self.request_proof(urgency).await.await.unwrap_or(false)
+    /// Proves that this node still leads, and returns whether that succeeded. See [`Proof`] for the kinds of proof.
+    pub async fn prove(&self, proof_kind: Proof) -> bool {
+        (proof_kind == Proof::RecentHeartbeat && (self.quorum_check.0)())
+            || self.request_proof(proof_kind).await.await.unwrap_or(false)
     }
 
     /// Requests a proof of leadership, and returns the receiver of the result. A closed channel means "not proven".
-    pub async fn request_proof(&self, urgency: Urgency) -> oneshot::Receiver<bool> {
+    pub async fn request_proof(&self, proof_kind: Proof) -> oneshot::Receiver<bool> {
         let (reply, proven) = oneshot::channel();
-        _ = self.proofs.send(ProofRequest { urgency, reply }).await;
+        _ = self.proofs.send(ProofRequest { proof_kind, reply }).await;
         proven
     }
 

@@ -46,7 +46,7 @@ pub struct FreshnessTracker {
 
 /// The ends of a [`FreshnessTracker`]'s channels, for the task that runs the checks.
 #[derive(Debug)]
-pub struct Upkeep {
+pub struct FreshnessEnds {
     /// Receives the requests. Each request is the channel for its answer.
     pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView>>,
     /// Publishes the result of the last check.
@@ -55,11 +55,11 @@ pub struct Upkeep {
 
 impl FreshnessTracker {
     /// Creates the handle and the other ends of its channels. The state starts as unconfirmed.
-    pub fn new() -> (Self, Upkeep) {
+    pub fn new() -> (Self, FreshnessEnds) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
         let (found, seen) =
             watch::channel(FreshnessView { leader: None, confirmed_at: Instant::now(), has_caught_up: false });
-        (Self { questions: ask, seen }, Upkeep { questions, seen: found })
+        (Self { questions: ask, seen }, FreshnessEnds { questions, seen: found })
     }
 
     /// Checks the state now, unless a check has ended within the last few hundred milliseconds. This returns within a

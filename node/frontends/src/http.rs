@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::credentials::ViewerCheck;
-pub use self::health::{HttpState, PATIENCE};
+pub use self::health::{HttpState, SCRAPE_QUEUE_LIMIT};
 use self::problem::{HttpProblem, ProblemKind};
 use self::rate::RequestRate;
 use self::tls::HttpsAcceptor;

@@ -354,7 +354,7 @@ pub fn tree_ready(control: &Control, tree: &str) -> Result<(), Unreadiness> {
 
 #[cfg(test)]
 mod tests {
-    use pando_node_consensus::sessions::fixture::{Plane, simulated};
+    use pando_node_consensus::sessions::fixture::{FakeControlPlane, simulated};
     use pando_protocol::ids::ClientId;
     use pando_protocol::message::{Change, Write};
     use pando_protocol::spec::{
@@ -396,7 +396,7 @@ mod tests {
     #[test]
     fn a_voter_tells_of_the_cluster_while_a_leader_confirms_it_and_of_faults_before_there_is_one() {
         simulated(async {
-            let plane = Plane::start();
+            let plane = FakeControlPlane::start();
             let write = Write {
                 client: ClientId(1),
                 sequence: 1,

@@ -289,7 +289,7 @@ impl Driver {
             GuardAction::Refuse(run) => {
                 self.outputs.remove(&run);
             }
-            GuardAction::Tell(message) => self.queue_for_node(message),
+            GuardAction::NotifyNode(message) => self.queue_for_node(message),
             GuardAction::Order(run, order) => self.order(run, &order),
             GuardAction::KillReaper(run) => self.kill_reaper(run),
             GuardAction::EndOrphans => self.orphans = Some(0),

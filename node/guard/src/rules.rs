@@ -63,7 +63,7 @@ pub enum GuardAction {
     /// Close the descriptors that came with a start order, because the run does not start.
     Refuse(RunId),
     /// Send a message to the node.
-    Tell(FromGuard),
+    NotifyNode(FromGuard),
     /// Send an order to a reaper.
     Order(RunId, ToReaper),
     /// Send SIGKILL to the reaper itself.
@@ -489,7 +489,7 @@ impl GuardRules {
                     self.runs.values().all(|run| run.session != *id || run.survives_disconnect),
                     "{id} is reported gone only after all runs that do not survive it have ended"
                 );
-                self.actions.push(GuardAction::Tell(FromGuard::Gone { session: *id }));
+                self.actions.push(GuardAction::NotifyNode(FromGuard::Gone { session: *id }));
             }
             !session.is_gone || !session.limited.is_empty()
         });
@@ -513,7 +513,7 @@ impl GuardRules {
     }
 
     fn notify_node(&mut self, message: FromGuard) {
-        self.actions.push(GuardAction::Tell(message));
+        self.actions.push(GuardAction::NotifyNode(message));
     }
 
     fn lease_snapshot(&self) -> LeaseSnapshot {

@@ -35,7 +35,7 @@ pub struct KnownMembers {
     /// The newest list of members. It is empty and has index 0 until the node learns one.
     pub members: Members,
     /// Whether a voter has sent this list to the running process. Otherwise the list is empty or comes from the file.
-    pub is_told: bool,
+    pub is_announced: bool,
 }
 
 /// A shared handle to the known members and to the routes of services.
@@ -50,7 +50,7 @@ impl Directory {
     /// A directory that begins with the configured voters alone.
     pub fn new(configured: BTreeMap<NodeName, String>) -> Self {
         let members = Members { index: 0, members: Vec::new() };
-        let (known, _) = watch::channel(KnownMembers { members, is_told: false });
+        let (known, _) = watch::channel(KnownMembers { members, is_announced: false });
         Self { configured: Arc::new(configured), known, routes: Default::default() }
     }
 
@@ -59,7 +59,7 @@ impl Directory {
     pub fn open(folder: &Path, configured: BTreeMap<NodeName, String>) -> Self {
         let directory = Self::new(configured);
         match read(folder) {
-            Ok(Some(members)) => _ = directory.known.send_replace(KnownMembers { members, is_told: false }),
+            Ok(Some(members)) => _ = directory.known.send_replace(KnownMembers { members, is_announced: false }),
             Ok(None) => {}
             Err(error) => {
                 let file = folder.join(FILE);
@@ -76,9 +76,9 @@ impl Directory {
     /// Stores a list of members from the leader. A repeated or older list changes nothing.
     pub fn learn(&self, members: Members) {
         self.known.send_if_modified(|known| {
-            let is_newer = members.index > known.members.index || !known.is_told;
+            let is_newer = members.index > known.members.index || !known.is_announced;
             if members.index >= known.members.index && is_newer {
-                *known = KnownMembers { members, is_told: true };
+                *known = KnownMembers { members, is_announced: true };
                 return true;
             }
             false
@@ -106,7 +106,7 @@ impl Directory {
     /// the configuration.
     pub fn voters(&self) -> BTreeMap<NodeName, String> {
         let known = self.known.borrow();
-        let mut voters = if known.is_told { BTreeMap::new() } else { BTreeMap::clone(&self.configured) };
+        let mut voters = if known.is_announced { BTreeMap::new() } else { BTreeMap::clone(&self.configured) };
         let voting = known.members.members.iter().filter(|member| member.votes);
         voters.extend(voting.map(|member| (member.name.clone(), member.address.clone())));
         voters
@@ -127,7 +127,7 @@ impl Directory {
     }
 
     /// Saves each new list of members to the data folder, until `stop`.
-    pub async fn keep(self, disk: Disk, stop: CancellationToken) {
+    pub async fn persist(self, disk: Disk, stop: CancellationToken) {
         let mut known = self.watch();
         loop {
             tokio::select! {
@@ -220,7 +220,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let directory = Directory::open(folder.path(), configured());
         let stop = CancellationToken::new();
-        let keeping = tokio::spawn(directory.clone().keep(Disk::new(folder.path()), stop.clone()));
+        let keeping = tokio::spawn(directory.clone().persist(Disk::new(folder.path()), stop.clone()));
         tokio::task::yield_now().await;
         directory.learn(members(9, &[("n2", 2, true)]));
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
@@ -240,11 +240,11 @@ mod tests {
 
     #[test]
     fn a_newer_membership_without_an_id_denies_its_vote_and_an_older_one_says_nothing() {
-        let known = KnownMembers { members: members(9, &[("n1", 1, true), ("n2", 2, false)]), is_told: true };
+        let known = KnownMembers { members: members(9, &[("n1", 1, true), ("n2", 2, false)]), is_announced: true };
         assert!(!known.denies(1, Some(5)));
         assert!(known.denies(2, Some(5)) && known.denies(3, Some(8)) && known.denies(3, None));
         assert!(!known.denies(3, Some(9)), "the log here is as new");
-        let nothing = KnownMembers { members: members(0, &[]), is_told: false };
+        let nothing = KnownMembers { members: members(0, &[]), is_announced: false };
         assert!(!nothing.denies(3, None));
     }
 }

@@ -63,7 +63,7 @@ impl Disk {
     }
 
     /// The space on the disk at the last probe. It is `None` if the kernel did not report it.
-    pub fn room(&self) -> Option<DiskSpace> {
+    pub fn space(&self) -> Option<DiskSpace> {
         *self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,7 @@ impl Disk {
         DiskThreads::Small.run(move || file.write_timed(&bytes, || delays.begin(), || delays.begin_sync())).await
     }
 
-    /// Keeps [`Self::room`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.
+    /// Keeps [`Self::space`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.
     pub async fn watch(self) {
         loop {
             let folder = self.folder.clone();

@@ -14,7 +14,7 @@ pub mod directory;
 pub mod disk;
 pub mod memory;
 pub mod peer;
-pub mod played;
 pub mod restart;
+pub mod simulated;
 pub mod threads;
 pub mod transport;

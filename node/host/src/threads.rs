@@ -35,7 +35,7 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::played::{self, Surroundings, Work};
+use crate::simulated::{self, Simulator, Work};
 
 /// A kind of thread beside the main one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,8 +147,8 @@ impl Pool {
 
     #[expect(clippy::disallowed_methods, reason = "the way to these threads")]
     async fn blocking_boxed(self, step: BoxedStep) -> BoxedResult {
-        if let Some(played) = played::surroundings() {
-            return in_place(played, Work::Read, step).await;
+        if let Some(simulator) = simulated::simulator() {
+            return in_place(simulator, Work::Read, step).await;
         }
         joined(self.handle().spawn_blocking(step)).await
     }
@@ -163,8 +163,8 @@ impl DiskThreads {
     }
 
     async fn run_boxed(self, step: BoxedStep) -> BoxedResult {
-        if let Some(played) = played::surroundings() {
-            return in_place(played, if self == Self::Read { Work::Read } else { Work::Write }, step).await;
+        if let Some(simulator) = simulated::simulator() {
+            return in_place(simulator, if self == Self::Read { Work::Read } else { Work::Write }, step).await;
         }
         let runtime = POOLS.get().map_or_else(Handle::current, |pools| pools.disk[self as usize].handle().clone());
         joined(runtime.spawn_blocking(step)).await
@@ -183,9 +183,9 @@ impl DiskThreads {
 /// A value that is dropped on the disk threads. Closing the last descriptor of a removed file frees its blocks, and
 /// that waits for the disk like a write.
 #[derive(Debug)]
-pub struct DropAside<T: Send + 'static>(Option<T>);
+pub struct DropOnDiskThread<T: Send + 'static>(Option<T>);
 
-impl<T: Send + 'static> DropAside<T> {
+impl<T: Send + 'static> DropOnDiskThread<T> {
     /// Wraps the value.
     pub fn new(value: T) -> Self {
         Self(Some(value))
@@ -197,7 +197,7 @@ impl<T: Send + 'static> DropAside<T> {
     }
 }
 
-impl<T: Send + 'static> Deref for DropAside<T> {
+impl<T: Send + 'static> Deref for DropOnDiskThread<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -205,13 +205,13 @@ impl<T: Send + 'static> Deref for DropAside<T> {
     }
 }
 
-impl<T: Send + 'static> DerefMut for DropAside<T> {
+impl<T: Send + 'static> DerefMut for DropOnDiskThread<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.as_mut().expect("only the end of the wrapper takes the value")
     }
 }
 
-impl<T: Send + 'static> Drop for DropAside<T> {
+impl<T: Send + 'static> Drop for DropOnDiskThread<T> {
     fn drop(&mut self) {
         if let Some(value) = self.0.take() {
             DiskThreads::Bulk.detach(move || drop(value));
@@ -236,8 +236,8 @@ fn unboxed<T: 'static>(result: BoxedResult) -> T {
 }
 
 /// Replaces another thread in a simulation. As on a real thread, the step runs even if the caller gives up.
-async fn in_place(played: &dyn Surroundings, work: Work, step: BoxedStep) -> BoxedResult {
-    let wait = played.wait(work);
+async fn in_place(simulator: &dyn Simulator, work: Work, step: BoxedStep) -> BoxedResult {
+    let wait = simulator.wait(work);
     let task = tokio::spawn(async move {
         wait.await;
         step()
@@ -256,7 +256,7 @@ async fn joined(task: JoinHandle<BoxedResult>) -> BoxedResult {
 
 /// Does a long step on this thread while another thread of the pool takes over its other tasks. That costs some
 /// microseconds. The step must not touch a disk.
-pub fn stand_aside<T>(step: impl FnOnce() -> T) -> T {
+pub fn block_in_place<T>(step: impl FnOnce() -> T) -> T {
     let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_threads { tokio::task::block_in_place(step) } else { step() }
 }
@@ -301,7 +301,7 @@ mod tests {
         let (go_on, gone_on) = mpsc::channel();
         let step = runtime.spawn(async move {
             tokio::spawn(async move { go_on.send(()).expect("the step waits") });
-            stand_aside(move || gone_on.recv_timeout(Duration::from_secs(10)))
+            block_in_place(move || gone_on.recv_timeout(Duration::from_secs(10)))
         });
         assert_eq!(runtime.block_on(step).expect("no panic"), Ok(()));
     }

@@ -30,7 +30,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pando_node_host::directory::Directory;
 use pando_node_host::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
-use pando_node_host::threads::{self, DiskThreads, DropAside};
+use pando_node_host::threads::{self, DiskThreads, DropOnDiskThread};
 use pando_node_host::transport::Peers;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::ids::{Incarnation, NodeName, Path};
@@ -98,9 +98,9 @@ impl NodeFiles {
 
     /// Creates an unnamed temporary file on the disk of the data folder.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
-    pub async fn scratch_file(&self) -> std::io::Result<DropAside<std::fs::File>> {
+    pub async fn scratch_file(&self) -> std::io::Result<DropOnDiskThread<std::fs::File>> {
         let data = self.data.clone();
-        DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropAside::new)).await
+        DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropOnDiskThread::new)).await
     }
 
     /// Answers another node, or this node's own api.

@@ -59,7 +59,7 @@ pub enum ChildOrder {
     /// Passes [`ToGuard::Pace`] or [`ToGuard::Limit`] on to the guard.
     SendToGuard(ToGuard),
     /// Pings the guard. It answers with [`FromGuard::Here`], with this number or a later one.
-    CallGuard(u64),
+    PingGuard(u64),
     /// Kills a guard that does not answer. [`ChildEvent::GuardLost`] follows.
     KillGuard,
     /// Stops all runs, and then ends the guard without an obituary.

@@ -57,7 +57,7 @@ use crate::lease::Lease;
 use crate::lease::loss::LeaseLosses;
 use crate::messages::{ChildEvent, ChildOrder, Processes};
 use crate::record::SessionRecord;
-use crate::voters::{Heard, Voters};
+use crate::voters::{VoterEvent, Voters};
 
 /// The description of a node in its request for a session.
 #[derive(Debug, Clone)]
@@ -176,7 +176,7 @@ const UNANSWERED: u32 = 3;
 enum RunnerInput {
     StopRequested,
     Child(Option<ChildEvent>),
-    Voter(Heard),
+    Voter(VoterEvent),
     Request(SignalRequest),
     Recorded(std::io::Result<()>),
     Time,
@@ -185,7 +185,7 @@ enum RunnerInput {
 /// The inputs of the main loop.
 pub struct Feeds {
     /// The messages from the voters.
-    pub heard: mpsc::Receiver<Heard>,
+    pub voter_events: mpsc::Receiver<VoterEvent>,
     /// The events of children and of the guard.
     pub children: mpsc::Receiver<ChildEvent>,
     /// This token is cancelled as soon as the node is asked to shut down. `stop` follows once the node has handed over
@@ -251,7 +251,7 @@ impl<P: Processes> Runner<P> {
                 () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
                 saved = self.record.save(), if !self.record.is_saved() => RunnerInput::Recorded(saved),
                 event = feeds.children.recv() => RunnerInput::Child(event),
-                Some(event) = feeds.heard.recv() => RunnerInput::Voter(event),
+                Some(event) = feeds.voter_events.recv() => RunnerInput::Voter(event),
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
                 () = tokio::time::sleep_until(wake) => RunnerInput::Time,
             };

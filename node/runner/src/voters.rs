@@ -76,7 +76,7 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// An event from the streams to a voter.
 #[derive(Debug)]
-pub enum Heard {
+pub enum VoterEvent {
     /// A stream to the voter has opened, so the runner must send all unconfirmed messages again.
     Connected(NodeName),
     /// A message from the voter.
@@ -237,7 +237,7 @@ pub fn connect(
     detours: &Detours,
     dial: Duration,
     stop: &CancellationToken,
-) -> (Voters, mpsc::Receiver<Heard>, JoinSet<()>) {
+) -> (Voters, mpsc::Receiver<VoterEvent>, JoinSet<()>) {
     let thread = Pool::Lease.handle();
     let _on_it = thread.enter();
     let (events, received_events) = mpsc::channel(EVENTS_WAITING);
@@ -268,7 +268,7 @@ struct Links {
     directory: Directory,
     detours: Detours,
     dial: Duration,
-    events: mpsc::Sender<Heard>,
+    events: mpsc::Sender<VoterEvent>,
     senders: watch::Sender<VoterSenders>,
     addresses: BTreeMap<NodeName, String>,
     tasks: JoinSet<()>,
@@ -340,7 +340,7 @@ struct VoterLink {
     name: NodeName,
     address: String,
     dial: Duration,
-    events: mpsc::Sender<Heard>,
+    events: mpsc::Sender<VoterEvent>,
     unacknowledged: Arc<AtomicU32>,
     /// Signals that beats are no longer acknowledged.
     silence: Notify,
@@ -423,7 +423,7 @@ impl VoterLink {
         let others = async {
             let (session, mail) =
                 tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
-            _ = self.events.send(Heard::Connected(self.name.clone())).await;
+            _ = self.events.send(VoterEvent::Connected(self.name.clone())).await;
             tokio::select! {
                 biased;
                 ended = self.maintain_stream(route, Channel::Session, session, &mut queued.session) => ended,
@@ -444,7 +444,7 @@ impl VoterLink {
         loop {
             tokio::select! {
                 biased;
-                Some(message) = answers.recv() => drop(self.events.send(Heard::Message(self.name.clone(), message)).await),
+                Some(message) = answers.recv() => drop(self.events.send(VoterEvent::Message(self.name.clone(), message)).await),
                 beat = beats.recv() => {
                     let Some(beat) = beat else { return Ok(()) };
                     self.unacknowledged.store(0, Ordering::Relaxed);
@@ -473,7 +473,7 @@ impl VoterLink {
             tokio::time::sleep(REDIAL / 2 + at_random(REDIAL / 2)).await;
             stream = self.open(route, channel).await?;
             while queued.try_recv().is_ok() {}
-            _ = self.events.send(Heard::Connected(self.name.clone())).await;
+            _ = self.events.send(VoterEvent::Connected(self.name.clone())).await;
         }
     }
 
@@ -514,18 +514,18 @@ impl VoterLink {
                     LeaderWord::Desired(last) => {
                         let desired = last.after(std::mem::take(&mut parts));
                         all = Assignments::of(&desired);
-                        Heard::Message(self.name.clone(), LeaderWord::Desired(desired))
+                        VoterEvent::Message(self.name.clone(), LeaderWord::Desired(desired))
                     }
                     LeaderWord::Changes(mut changes) => {
                         changes.changed = changes.changed.after(std::mem::take(&mut parts));
                         all.change(&changes);
-                        Heard::Changed(self.name.clone(), changes, all.clone())
+                        VoterEvent::Changed(self.name.clone(), changes, all.clone())
                     }
                     answer @ LeaderWord::Answer { .. } => {
                         self.detours.note_answer(&self.name, self.dial * 3);
-                        Heard::Message(self.name.clone(), answer)
+                        VoterEvent::Message(self.name.clone(), answer)
                     }
-                    other => Heard::Message(self.name.clone(), other),
+                    other => VoterEvent::Message(self.name.clone(), other),
                 };
                 _ = self.events.send(event).await;
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_node_guard::messages::{Configuration, VoterAddress};
 use pando_node_guard::{LONGEST_OBITUARY, OBITUARY_LIMIT};
 use pando_node_host::directory::Directory;
-use pando_node_host::transport::Affiliation;
+use pando_node_host::transport::ClusterIdCheck;
 use pando_node_runner::children::ChildProcesses;
 use pando_node_runner::{ChildOrder, Processes, RunnerError};
 use pando_protocol::ids::{ClusterId, NodeName};
@@ -19,11 +19,11 @@ pub(super) async fn keep_guard_updated(
     children: ChildProcesses,
     own: NodeName,
     directory: Directory,
-    affiliation: Affiliation,
+    cluster_id_check: ClusterIdCheck,
 ) {
-    let (mut known, mut handshake) = (directory.watch(), affiliation.watch());
+    let (mut known, mut handshake) = (directory.watch(), cluster_id_check.watch());
     loop {
-        let cluster = affiliation.id();
+        let cluster = cluster_id_check.id();
         children.order(ChildOrder::SetVoters(obituary_recipients(&own, &directory, cluster)));
         tokio::select! {
             biased;

@@ -47,7 +47,7 @@ impl StartedNode {
                 }
             }
             // While its own voter still runs: it may be the leader.
-            Err(error) => report_loss(&*host, &config, &directory, peers.affiliation().id(), error).await,
+            Err(error) => report_loss(&*host, &config, &directory, peers.cluster_id_check().id(), error).await,
         }
         stop.cancel();
         drop(links);

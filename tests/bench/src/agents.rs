@@ -161,7 +161,7 @@ impl Agent {
         let (peers, directory) = (Peers::new(endpoint, credentials, &tuning), Directory::new(voters));
         tokio::spawn(send_samples(peers.clone(), directory.clone(), tally.clone()));
         let build = pando_node_host::builds::own(pando_supervision::RULES);
-        let (voters, heard, _links) =
+        let (voters, voter_events, _links) =
             connect(None, &build, &peers, &directory, &Default::default(), tuning.dial, &stop);
         let (events, children) = mpsc::channel(4 * SLOTS as usize);
         let (address, labels) = (address.to_string(), vec!["starts=nothing".parse().expect("a label")]);
@@ -170,7 +170,7 @@ impl Agent {
         let processes = PlayedProcesses { events, tally: tally.clone() };
         let (runner, _handle) =
             Runner::new(facts, LeaseTimes { beat, lease }, voters, processes, record, || rand::rng().next_u64());
-        if let Err(error) = runner.run(Feeds { heard, children, stop_requested: stop.clone(), stop }).await {
+        if let Err(error) = runner.run(Feeds { voter_events, children, stop_requested: stop.clone(), stop }).await {
             eprintln!("  an agent has ended: {error}");
             tally.lock().lost_leases += 1;
         }
@@ -230,7 +230,7 @@ impl Processes for PlayedProcesses {
                 self.report(ChildEvent::Guard(FromGuard::Renewed { session, kill_at }));
             }
             ChildOrder::EndSession(session) => self.lose(&mut tally, session),
-            ChildOrder::CallGuard(number) => self.report(ChildEvent::Guard(FromGuard::Here { number })),
+            ChildOrder::PingGuard(number) => self.report(ChildEvent::Guard(FromGuard::Here { number })),
             // No benchmark stops a played child.
             _ => {}
         }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use pando_node_host::played::{Connections, PlayedStream};
+use pando_node_host::simulated::{Connections, SimulatedStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
@@ -17,7 +17,7 @@ use crate::surroundings::{Shared, shared};
 /// The kernel repeats the first packet of a connection after this time.
 const SYN_AGAIN: Duration = Duration::from_secs(1);
 
-type Listener = mpsc::UnboundedSender<(Box<dyn PlayedStream>, SocketAddr)>;
+type Listener = mpsc::UnboundedSender<(Box<dyn SimulatedStream>, SocketAddr)>;
 
 #[derive(Default)]
 pub struct Streams {
@@ -45,7 +45,7 @@ pub fn listen(machine: usize) -> Connections {
 }
 
 /// Connects a machine to an address.
-pub async fn connect(from: usize, to: SocketAddr) -> io::Result<Box<dyn PlayedStream>> {
+pub async fn connect(from: usize, to: SocketAddr) -> io::Result<Box<dyn SimulatedStream>> {
     let to = machine_at(to);
     tokio::time::sleep(Duration::from_millis(2)).await;
     while !shared().network.connects(from, to) {

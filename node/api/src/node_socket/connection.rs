@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use pando_node_host::threads::stand_aside;
+use pando_node_host::threads::block_in_place;
 use pando_node_runner::children::{CONNECTIONS_OF_A_RUN, KnownRun};
 use pando_protocol::child::{ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SendError, parse_hello};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
@@ -111,7 +111,7 @@ async fn read_requests(
             continue;
         }
         let parse = || Request::parse(&line);
-        let parsed = if long_line.is_some() { stand_aside(parse) } else { parse() };
+        let parsed = if long_line.is_some() { block_in_place(parse) } else { parse() };
         // The waits below depend on this child, so they must not hold up the long lines of others.
         drop((line, long_line));
         let count = if let Ok((_, Request::Send { messages, .. })) = &parsed { messages.len() } else { 1 };

@@ -56,7 +56,7 @@ impl Capacities {
     ///
     /// `members` waits until this node leads, and returns the names and addresses of the members. `ask` returns `None`
     /// for a node that does not answer, such as a node of the first release.
-    pub async fn keep<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
+    pub async fn poll<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
     where
         M: Future<Output = BTreeMap<NodeName, String>>,
         A: Future<Output = Option<Capacity>>,

@@ -37,10 +37,10 @@ impl Control {
     pub async fn signal_node_changes(mut self) {
         let mut last_nodes = OrdMap::new();
         let mut last_common = None;
-        while let Ok(round) = self.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
+        while let Ok(epoch) = self.leadership.wait_for(|now| now.leads).await.map(|now| now.epoch) {
             let (nodes, common) = {
                 let now = self.published.borrow_and_update();
-                (now.cluster.nodes.clone(), (round, now.cluster.head.rules, *now.membership.log_id()))
+                (now.cluster.nodes.clone(), (epoch, now.cluster.head.rules, *now.membership.log_id()))
             };
             if last_common.replace(common) == Some(common) {
                 let signals = self.node_changes.signals();
@@ -67,12 +67,12 @@ mod tests {
 
     use pando_supervision::Command;
 
-    use crate::sessions::fixture::{Plane, node, request, simulated};
+    use crate::sessions::fixture::{FakeControlPlane, node, request, simulated};
 
     #[test]
     fn an_entry_wakes_only_the_nodes_that_it_concerns() {
         simulated(async {
-            let control = Plane::start().control;
+            let control = FakeControlPlane::start().control;
             let mut signals = [node(), "n2".parse().unwrap()].map(|name| control.node_changes.subscribe(&name));
             let mut woken_by = async |command| {
                 control.propose(command).await.unwrap().unwrap();

@@ -48,7 +48,7 @@ impl EventFeed {
     }
 
     /// Sends a batch to all subscribers.
-    pub fn tell(&self, events: Vec<Event>) {
+    pub fn publish(&self, events: Vec<Event>) {
         _ = self.0.send(Arc::new(events));
     }
 }

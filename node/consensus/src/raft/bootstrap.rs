@@ -34,7 +34,7 @@ pub type Configured = BTreeMap<NodeName, String>;
 
 /// The settings with which this node creates or joins a cluster.
 #[derive(Debug, Clone)]
-pub struct Beginning {
+pub struct BootstrapSettings {
     /// The name of this node.
     pub own: NodeName,
     /// The configured voters.
@@ -132,8 +132,8 @@ pub fn decide(
 
 /// Creates or joins the cluster. It returns when this node knows a committed membership, which is at once if it has run
 /// before. Dropping the future gives up.
-pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &Beginning) -> Result<(), BootstrapError> {
-    let Beginning { own, configured, joins, advertise, evidence, listens } = beginning;
+pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings) -> Result<(), BootstrapError> {
+    let BootstrapSettings { own, configured, joins, advertise, evidence, listens } = beginning;
     let is_initialised = raft.is_initialized().await?;
     let stored = raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).cloned();
     if let Some(Voter { address, .. }) = stored.filter(|voter| voter.address != *advertise) {
@@ -272,7 +272,7 @@ mod tests {
 
     /// Runs the bootstrap of `voter` for at most `limit`. Returns whether it has ended.
     async fn begins(voter: &TestVoter, configured: &[&TestVoter], limit: Duration) -> bool {
-        let beginning = Beginning {
+        let beginning = BootstrapSettings {
             own: voter.name.clone(),
             configured: configured.iter().map(|voter| (voter.name.clone(), voter.address.clone())).collect(),
             joins: false,

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::Raft;
 use super::fatal::reason;
 use super::types::{CommittedLeaderId, Types, moment};
-use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Urgency};
+use crate::control::{Leader, Leadership, Proof, ProofRequest, Published, QuorumCheck};
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
@@ -106,10 +106,10 @@ fn votes(server_metrics: &RaftServerMetrics<Types>, is_founding_voter: bool, kno
         return false;
     }
     // The cluster may have announced that this node votes before the entry of that membership has arrived.
-    let is_told = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
+    let is_announced = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
     match index {
         None => is_founding_voter,
-        Some(_) => is_told || server_metrics.membership_config.membership().voter_ids().any(|id| id == own),
+        Some(_) => is_announced || server_metrics.membership_config.membership().voter_ids().any(|id| id == own),
     }
 }
 
@@ -126,7 +126,7 @@ fn read(
         let voter = membership.get_node(&id)?;
         Some(Leader { name: voter.name.clone()?, address: voter.address.clone() })
     });
-    let mut round = before.round;
+    let mut epoch = before.epoch;
     let leads = match own_leadership(server_metrics) {
         None => {
             *leader_term = LeaderTerm::default();
@@ -140,7 +140,7 @@ fn read(
             let applied_own = published.applied.is_some_and(|applied| applied.leader_id == id);
             if applied_own && leader_term.ready != Some(id) {
                 leader_term.ready = Some(id);
-                round += 1;
+                epoch += 1;
             }
             // Until the first heartbeat is answered, the election counts as the majority's answer.
             let quorum_acked = raft.metrics().borrow_watched().last_quorum_acked;
@@ -158,7 +158,7 @@ fn read(
         (None, Some(since)) => Some(since),
         (None, None) => Some(Instant::now()),
     };
-    Leadership { leader, term: server_metrics.vote.leader_id.term, leads, round, votes: before.votes, without_since }
+    Leadership { leader, term: server_metrics.vote.leader_id.term, leads, epoch, votes: before.votes, without_since }
 }
 
 /// The term in which this node leads. The metrics name a leader as soon as it has won, but Raft accepts its entries
@@ -191,18 +191,20 @@ fn report(before: &Leadership, now: &Leadership) {
 pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit: Duration) {
     let mut waiting = Vec::new();
     while requests.recv_many(&mut waiting, REQUESTS_PER_PROOF).await > 0 {
-        let [regular, prompt] = [Urgency::Regular, Urgency::Prompt]
-            .map(|urgency| (urgency, waiting.extract_if(.., |request| request.urgency == urgency).collect()));
-        for (urgency, requests) in [regular, prompt, (Urgency::Now, std::mem::take(&mut waiting))] {
+        let [regular, prompt] = [Proof::NextHeartbeat, Proof::ImmediateHeartbeat].map(|proof_kind| {
+            (proof_kind, waiting.extract_if(.., |request| request.proof_kind == proof_kind).collect())
+        });
+        for (proof_kind, requests) in [regular, prompt, (Proof::Linearizable, std::mem::take(&mut waiting))] {
             if requests.is_empty() {
                 continue;
             }
             // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
             let raft = raft.clone();
-            let limit = if urgency == Urgency::Now { limit } else { limit * 3 };
+            let limit = if proof_kind == Proof::Linearizable { limit } else { limit * 3 };
             drop(tokio::spawn(async move {
                 // Openraft's wait for the entries to be applied has no time limit of its own.
-                let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
+                let proven =
+                    tokio::time::timeout(limit * 2, is_proven(&raft, proof_kind, limit)).await.unwrap_or(false);
                 for request in requests {
                     _ = request.reply.send(proven);
                 }
@@ -213,9 +215,9 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
 
 /// Returns a check of whether this node leads and a majority has answered it within `within`. Any thread can call the
 /// check.
-pub fn is_followed(raft: &Raft, within: Duration) -> IsFollowed {
+pub fn quorum_check(raft: &Raft, within: Duration) -> QuorumCheck {
     let metrics = raft.metrics();
-    IsFollowed::by(move || {
+    QuorumCheck::new(move || {
         let metrics = metrics.borrow_watched();
         let quorum_acked = metrics.last_quorum_acked.map(|quorum_acked| moment(*quorum_acked));
         metrics.state.is_leader() && quorum_acked.is_some_and(|quorum_acked| quorum_acked.elapsed() < within)
@@ -268,9 +270,10 @@ async fn while_moving<T>(
 
 /// Proves leadership with a round of heartbeats. Openraft's leader lease is not enough, because voters that see the
 /// leader's connection close elect a successor before that lease ends.
-async fn is_proven(raft: &Raft, urgency: Urgency, limit: Duration) -> bool {
-    let now = urgency == Urgency::Now;
-    let option = LinearizerOption::new(Some(Duration::ZERO), urgency != Urgency::Regular).with_wait_timeout(limit);
+async fn is_proven(raft: &Raft, proof_kind: Proof, limit: Duration) -> bool {
+    let now = proof_kind == Proof::Linearizable;
+    let option =
+        LinearizerOption::new(Some(Duration::ZERO), proof_kind != Proof::NextHeartbeat).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
         // A beat need not wait until the newest entries are applied. It only needs the entries of earlier leaders.
         Ok(linearizer)

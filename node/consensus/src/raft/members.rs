@@ -324,7 +324,7 @@ impl MembershipTask {
     }
 
     fn new_address(&self, member: &MemberRow) -> Option<String> {
-        self.peers.affiliation().advertised(&member.name).filter(|address| *address != member.address)
+        self.peers.cluster_id_check().advertised(&member.name).filter(|address| *address != member.address)
     }
 
     async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {

@@ -55,7 +55,7 @@ pub struct Proposer {
     /// The wall clock for the stamps of entries.
     pub wall: WallClock,
     /// The time for which a new leader starts no cron jobs, because it may still consider a dead node alive.
-    pub doubts_nodes_for: Duration,
+    pub job_hold_time: Duration,
     /// Records how long each entry takes until it is applied.
     pub took: Durations,
     /// The memory that each voter has for the state.
@@ -100,8 +100,8 @@ impl Proposer {
             {
                 let id = leader.to_committed_leader_id();
                 drop(leader);
-                self.lead(id, led.round).await;
-                if self.leadership.borrow().round != led.round {
+                self.lead(id, led.epoch).await;
+                if self.leadership.borrow().epoch != led.epoch {
                     continue;
                 }
             }
@@ -119,20 +119,20 @@ impl Proposer {
     }
 
     /// Proposes until this leadership ends.
-    async fn lead(&mut self, id: CommittedLeaderId, round: u64) {
+    async fn lead(&mut self, id: CommittedLeaderId, epoch: u64) {
         let mut clock = {
             let published = self.published.borrow();
             Clock { stamp: published.cluster.head.now, at: published.at }
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
-        let knows_nodes = Instant::now() + self.doubts_nodes_for;
+        let knows_nodes = Instant::now() + self.job_hold_time;
         let mut is_turn_of_others = false;
         let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
         loop {
             let is_over = {
                 let led = self.leadership.borrow();
-                !led.leads || led.round != round
+                !led.leads || led.epoch != epoch
             };
             if is_over || self.stop.is_cancelled() {
                 waiting.into_iter().for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
@@ -158,7 +158,7 @@ impl Proposer {
             receive_new(&mut self.proposals, &mut self.mail, &mut waiting);
             refuse_too_large(&mut waiting);
             waiting.retain(|proposal| !proposal.is_abandoned());
-            refuse_other_epochs(round, &mut waiting);
+            refuse_other_epochs(epoch, &mut waiting);
             refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
             self.refuse_without_memory(&mut waiting);
             // If all commands were refused, no entry is needed.
@@ -168,7 +168,7 @@ impl Proposer {
             // Due schedules go first, so that a new spec cannot remove a cron time that is already due. If they have
             // kept all other commands out of an entry, those commands get the next entry.
             let others = waiting.len();
-            if !is_turn_of_others && let Some(command) = self.scheduled(round, self.job_hold(knows_nodes)) {
+            if !is_turn_of_others && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
             self.write(&clock, &id, &mut waiting).await;
@@ -210,8 +210,8 @@ impl Proposer {
     }
 
     /// The command for the scheduled messages and cron times that are due.
-    fn scheduled(&self, round: u64, hold: JobHold) -> Option<Command> {
-        self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(round))?;
+    fn scheduled(&self, epoch: u64, hold: JobHold) -> Option<Command> {
+        self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(epoch))?;
         let cluster = self.published.borrow().cluster.clone();
         schedules::due_command(&cluster, self.wall.now(), hold, || is_memory_short(&cluster, &self.capacities))
     }
@@ -300,8 +300,8 @@ fn receive_new(
 type Replies = Vec<(oneshot::Sender<Result<Outcome, NotProposed>>, Option<OwnedSemaphorePermit>)>;
 
 /// Refuses the commands that are bound to another leadership of this node.
-fn refuse_other_epochs(round: u64, waiting: &mut Vec<Proposal>) {
-    for proposal in waiting.extract_if(.., |proposal| proposal.round.is_some_and(|only| only != round)) {
+fn refuse_other_epochs(epoch: u64, waiting: &mut Vec<Proposal>) {
+    for proposal in waiting.extract_if(.., |proposal| proposal.epoch.is_some_and(|only| only != epoch)) {
         answer(proposal.reply, Err(NotProposed::NotLeader));
     }
 }
@@ -370,8 +370,8 @@ mod tests {
     use super::*;
     use crate::control::MailLane;
 
-    fn proposal(round: Option<u64>) -> (Proposal, oneshot::Receiver<Result<Outcome, NotProposed>>) {
-        Proposal::new(Command::Tick, round)
+    fn proposal(epoch: Option<u64>) -> (Proposal, oneshot::Receiver<Result<Outcome, NotProposed>>) {
+        Proposal::new(Command::Tick, epoch)
     }
 
     fn settlement_command(words: Vec<Word>) -> Command {
@@ -388,7 +388,7 @@ mod tests {
         let (ours, _ours) = proposal(Some(2));
         let mut waiting = vec![any, old, ours];
         refuse_other_epochs(2, &mut waiting);
-        assert_eq!(waiting.iter().map(|proposal| proposal.round).collect::<Vec<_>>(), [None, Some(2)]);
+        assert_eq!(waiting.iter().map(|proposal| proposal.epoch).collect::<Vec<_>>(), [None, Some(2)]);
         assert_eq!(refused.try_recv(), Ok(Err(NotProposed::NotLeader)));
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use pando_node_host::threads::{self, DiskThreads, Pool, stand_aside};
+use pando_node_host::threads::{self, DiskThreads, Pool, block_in_place};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::timestamp;
@@ -152,7 +152,7 @@ impl StateMachine {
 
     /// Makes the state machine record how long its work takes.
     #[must_use]
-    pub fn noting(mut self, instruments: Instruments) -> Self {
+    pub fn with_metrics(mut self, instruments: Instruments) -> Self {
         self.instruments = instruments;
         self
     }
@@ -194,7 +194,7 @@ impl StateMachine {
             }
             if !events.is_empty() {
                 log_events(&events, self.started);
-                self.events.tell(events);
+                self.events.publish(events);
             }
             self.rules.check((self.rules.version)(&self.cluster))?;
         }
@@ -403,7 +403,7 @@ impl RaftStateMachine<Types> for StateMachine {
         tracing::info!(index, "replaced the state with a snapshot from the leader");
         self.publish();
         // Freeing a large state takes long, so another thread does it.
-        Pool::Work.run(async move { stand_aside(|| drop(former)) }).await;
+        Pool::Work.run(async move { block_in_place(|| drop(former)) }).await;
         Ok(())
     }
 

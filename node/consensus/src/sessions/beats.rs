@@ -17,12 +17,12 @@ pub async fn serve(
     lease_task: LeaseTaskHandle,
 ) {
     while let Some(message) = messages.recv().await {
-        take_beat(&node, message, outgoing.clone(), &control, &lease_task);
+        forward_beat(&node, message, outgoing.clone(), &control, &lease_task);
     }
 }
 
 /// Passes one beat of `node` to the lease task, if this node leads. The answer goes to `outgoing`.
-pub fn take_beat(
+pub fn forward_beat(
     node: &NodeName,
     message: RunnerWord,
     outgoing: mpsc::Sender<LeaderWord>,

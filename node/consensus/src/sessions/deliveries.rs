@@ -87,7 +87,7 @@ impl DeliveryFeed {
     /// are no deliveries, if its window is full, or if this node does not lead.
     fn next(&mut self) -> Option<LeaderWord> {
         let (session, newest) = self.sent.as_mut()?;
-        self.control.led_round()?;
+        self.control.leader_epoch()?;
         let cluster = {
             let published = self.control.published.borrow();
             if published.cluster.session(&self.node, *session)?.last_delivery <= *newest {

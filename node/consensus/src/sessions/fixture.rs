@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{LeaseTask, LeaseTaskHandle};
-use crate::control::{Control, ControlEnds, IsFollowed, Leadership, NotProposed, Proposal, Published, Urgency};
+use crate::control::{Control, ControlEnds, Leadership, NotProposed, Proof, Proposal, Published, QuorumCheck};
 
 pub const LEASE: Duration = Duration::from_secs(2);
 
@@ -22,7 +22,7 @@ type Proposed = (Option<u64>, Command);
 
 /// The fake control plane, with the switches that a test can change while it runs.
 #[derive(Debug)]
-pub struct Plane {
+pub struct FakeControlPlane {
     pub control: Control,
     pub lease_task: LeaseTaskHandle,
     /// Whether commands are committed. Otherwise their outcome is unknown.
@@ -30,7 +30,7 @@ pub struct Plane {
     /// Whether proofs of leadership succeed.
     pub proves: Arc<AtomicBool>,
     /// The proofs that were requested, in order.
-    pub proofs: Arc<Mutex<Vec<Urgency>>>,
+    pub proofs: Arc<Mutex<Vec<Proof>>>,
     /// Whether the rules panic on exits.
     pub panics_on_exit: Arc<AtomicBool>,
     /// While this is true, proposed commands wait and get no outcome.
@@ -40,7 +40,7 @@ pub struct Plane {
     led: watch::Sender<Leadership>,
 }
 
-impl Plane {
+impl FakeControlPlane {
     /// Starts a leading control plane and its lease task. Call this only inside [`simulated`].
     pub fn start() -> Self {
         let began = Instant::now();
@@ -53,10 +53,10 @@ impl Plane {
         };
         let (publish, published) = watch::channel(first);
         let own = "n9".parse().unwrap();
-        let is_followed = IsFollowed::by(|| false);
-        let (control, ends) = Control::new(own, published, Default::default(), Default::default(), is_followed);
+        let quorum_check = QuorumCheck::new(|| false);
+        let (control, ends) = Control::new(own, published, Default::default(), Default::default(), quorum_check);
         let ControlEnds { proposals: mut waiting, mail: mut mailed, proofs: mut asked, leadership: led, .. } = ends;
-        led.send_replace(Leadership { leader: None, term: 1, leads: true, round: 1, votes: true, without_since: None });
+        led.send_replace(Leadership { leader: None, term: 1, leads: true, epoch: 1, votes: true, without_since: None });
         let (_, obituaries) = mpsc::channel(1);
         let (lease_task, handle) = LeaseTask::new(control.clone(), LEASE, obituaries, CancellationToken::new());
         drop(tokio::spawn(lease_task.run()));
@@ -83,8 +83,8 @@ impl Plane {
                     next = waiting.recv() => next,
                     next = mailed.recv() => next,
                 };
-                let Some(Proposal { command, reply, round, .. }) = next else { return };
-                proposed.lock().unwrap().push((round, command.clone()));
+                let Some(Proposal { command, reply, epoch, .. }) = next else { return };
+                proposed.lock().unwrap().push((epoch, command.clone()));
                 if stalls.wait_for(|stalls| !stalls).await.is_err() {
                     return;
                 }
@@ -107,7 +107,7 @@ impl Plane {
         let proofs = plane.proofs.clone();
         drop(tokio::spawn(async move {
             while let Some(question) = asked.recv().await {
-                proofs.lock().unwrap().push(question.urgency);
+                proofs.lock().unwrap().push(question.proof_kind);
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 _ = question.reply.send(proves.load(Ordering::Relaxed));
             }
@@ -149,15 +149,15 @@ impl Plane {
     }
 
     /// The leaderships for which sessions were proposed.
-    pub fn rounds_of_grants(&self) -> Vec<Option<u64>> {
-        self.grants().into_iter().map(|(round, _)| round).collect()
+    pub fn epochs_of_grants(&self) -> Vec<Option<u64>> {
+        self.grants().into_iter().map(|(epoch, _)| epoch).collect()
     }
 
     fn grants(&self) -> Vec<(Option<u64>, u64)> {
         let proposed = self.proposed.lock().unwrap();
-        let nonce = |(round, command): &Proposed| match command {
+        let nonce = |(epoch, command): &Proposed| match command {
             Command::GrantSession(request) | Command::GrantKnownSession { request, .. } => {
-                Some((*round, request.nonce))
+                Some((*epoch, request.nonce))
             }
             _ => None,
         };
@@ -165,13 +165,13 @@ impl Plane {
     }
 
     /// Makes the leader lose or regain its majority.
-    pub fn set_quorum(&self, is_followed: bool) {
-        self.led.send_modify(|led| led.without_since = (!is_followed).then(Instant::now));
+    pub fn set_quorum(&self, has_quorum: bool) {
+        self.led.send_modify(|led| led.without_since = (!has_quorum).then(Instant::now));
     }
 
     /// Begins a new leadership of the same node.
     pub fn lead_again(&self) {
-        self.led.send_modify(|led| led.round += 1);
+        self.led.send_modify(|led| led.epoch += 1);
     }
 }
 

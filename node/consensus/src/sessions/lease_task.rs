@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leases::{Key, Leases};
-use crate::control::{Control, Urgency};
+use crate::control::{Control, Proof};
 
 /// The capacity of the task's queues. A beat that finds its queue full is dropped, and the runner soon sends another.
 const MESSAGES_WAITING: usize = 4_096;
@@ -109,7 +109,7 @@ impl LeaseTask {
         loop {
             let led = leadership.borrow_and_update().clone();
             if led.leads {
-                self.lead(led.round).await;
+                self.lead(led.epoch).await;
             }
             tokio::select! {
                 biased;
@@ -124,7 +124,7 @@ impl LeaseTask {
         }
     }
 
-    async fn lead(&mut self, round: u64) {
+    async fn lead(&mut self, epoch: u64) {
         let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
         let mut reconcile_at = Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
@@ -156,16 +156,16 @@ impl LeaseTask {
                         !leases.may_answer(&key, Duration::ZERO),
                         "a session that is being ended still has a lease"
                     );
-                    self.end_session(round, key, ends.clone());
+                    self.end_session(epoch, key, ends.clone());
                 }
                 search_at = leases.next_end().map_or(reconcile_at, |end| end.min(reconcile_at));
             }
             if !is_proving && !waiting.is_empty() && prove_at <= now {
                 let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
-                let urgency = if is_large { Urgency::Prompt } else { Urgency::Regular };
+                let proof_kind = if is_large { Proof::ImmediateHeartbeat } else { Proof::NextHeartbeat };
                 is_proving = true;
                 prove_at = if is_large { now + PROVE_EVERY } else { now };
-                self.prove(urgency, std::mem::take(&mut waiting), proofs.clone());
+                self.prove(proof_kind, std::mem::take(&mut waiting), proofs.clone());
             }
             let wake = if is_proving || waiting.is_empty() { search_at } else { search_at.min(prove_at) };
             tokio::select! {
@@ -173,7 +173,7 @@ impl LeaseTask {
                 () = self.stop.cancelled() => return,
                 changed = leadership.changed() => {
                     let led = leadership.borrow_and_update();
-                    if changed.is_err() || !led.leads || led.round != round { return }
+                    if changed.is_err() || !led.leads || led.epoch != epoch { return }
                     if std::mem::replace(&mut is_alone, led.without_since.is_some()) {
                         leases.renew_all(Instant::now());
                     }
@@ -211,12 +211,12 @@ impl LeaseTask {
         nodes.iter().flat_map(of).collect()
     }
 
-    fn prove(&self, urgency: Urgency, beats: Vec<ReceivedBeat>, done: mpsc::Sender<ProofResult>) {
+    fn prove(&self, proof_kind: Proof, beats: Vec<ReceivedBeat>, done: mpsc::Sender<ProofResult>) {
         let control = self.control.clone();
         let limit = self.lease;
         drop(tokio::spawn(async move {
             let began = Instant::now();
-            let is_proven = tokio::time::timeout(limit, control.prove(urgency)).await.unwrap_or(false);
+            let is_proven = tokio::time::timeout(limit, control.prove(proof_kind)).await.unwrap_or(false);
             _ = done.send(ProofResult { beats, began, is_proven }).await;
         }));
     }
@@ -242,9 +242,9 @@ impl LeaseTask {
         }
     }
 
-    /// Proposes the end of a session, but only within the leadership `round`. After that, another leader may have
+    /// Proposes the end of a session, but only within the leadership `epoch`. After that, another leader may have
     /// renewed the lease.
-    fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
+    fn end_session(&self, epoch: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
         let control = self.control.clone();
         let lease = self.lease;
         drop(tokio::spawn(async move {
@@ -256,7 +256,7 @@ impl LeaseTask {
             tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
             let proof = EndProof::of_lease(lease, control.cluster().head.rules);
             let command = Command::EndSession { node, session, proof };
-            let outcome = control.propose_in(round, command).await;
+            let outcome = control.propose_in(epoch, command).await;
             _ = done.send((key, matches!(outcome, Ok(Ok(Done::Ended))))).await;
         }));
     }

@@ -23,7 +23,7 @@ mod route_feed;
 mod sent;
 pub mod stream;
 
-pub use beats::take_beat;
+pub use beats::forward_beat;
 pub use lease_task::{LeaseTask, LeaseTaskHandle};
 pub use leases::{Leases, MARGIN};
 pub use sent::SentAssignments;

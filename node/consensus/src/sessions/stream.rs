@@ -36,7 +36,7 @@ use super::lease_task::LeaseTaskHandle;
 use super::route_feed::RouteFeed;
 use super::sent::SentAssignments;
 use super::{beats, deliveries};
-use crate::control::{Control, NotProposed, Urgency, members_of};
+use crate::control::{Control, NotProposed, Proof, members_of};
 
 /// The most observations of one runner that may be on their way into the log.
 const UNDER_WAY: usize = 1_024;
@@ -203,7 +203,7 @@ struct SessionStream {
 struct SubmittedObservations {
     session: SessionId,
     /// The leadership epoch in which the observations were proposed.
-    round: u64,
+    epoch: u64,
     first: u64,
     last: u64,
 }
@@ -212,7 +212,7 @@ struct SubmittedObservations {
 struct PendingGrant {
     request: SessionRequest,
     /// The leadership epoch in which the request arrived. The session may be granted only in that epoch.
-    round: u64,
+    epoch: u64,
     proof: oneshot::Receiver<bool>,
 }
 
@@ -272,7 +272,7 @@ impl SessionStream {
 
     /// Handles a message of the runner. A follower proposes nothing, and the runner repeats its message to the leader.
     async fn handle_message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
-        let led = self.control.led_round();
+        let led = self.control.leader_epoch();
         match message {
             RunnerWord::Ask(request) if request.node != self.node => {
                 let why = format!("the certificate is for {}, the request for {}", self.node, request.node);
@@ -283,9 +283,9 @@ impl SessionStream {
             // A follower notes the session too, so that it can send the desired state as soon as it leads.
             RunnerWord::Holds { session, .. } => self.session = Some(session),
             RunnerWord::Observe { session, number, observation } => {
-                let round = led?;
+                let epoch = led?;
                 self.session = Some(session);
-                if self.is_new(session, round, number) {
+                if self.is_new(session, epoch, number) {
                     self.propose_observation(session, number, observation).await;
                 }
             }
@@ -302,11 +302,11 @@ impl SessionStream {
 
     /// Puts the runner's version into the log, if its session was granted under rules that could not record it.
     async fn record_version(&mut self) {
-        let (Some(rules), Some(session), Some(round)) = (self.rules, self.session, self.control.led_round()) else {
+        let (Some(rules), Some(session), Some(epoch)) = (self.rules, self.session, self.control.leader_epoch()) else {
             return;
         };
         let in_force = self.control.published.borrow().cluster.head.rules;
-        if self.recorded == Some((session, round, in_force)) {
+        if self.recorded == Some((session, epoch, in_force)) {
             return;
         }
         let cluster = self.control.cluster();
@@ -315,7 +315,7 @@ impl SessionStream {
         }
         // The limits may enter the log only under newer rules, so they are recorded again when the rules are raised.
         let enforces = self.enforces.clone().filter(|_| in_force >= LIMITS_KNOWN.since);
-        self.recorded = Some((session, round, in_force));
+        self.recorded = Some((session, epoch, in_force));
         if cluster
             .nodes
             .get(&self.node)
@@ -324,7 +324,7 @@ impl SessionStream {
             // If this leadership ends first, the next one tries again.
             drop(
                 self.control
-                    .submit_in(round, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
+                    .submit_in(epoch, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
                     .await,
             );
         }
@@ -340,17 +340,17 @@ impl SessionStream {
         if self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })) {
             return; // The runner asks again with each beat.
         }
-        let round = self.control.leadership.borrow().round;
+        let epoch = self.control.leadership.borrow().epoch;
         // Restart the search for a duplicate process with each new nonce. Before that, the runner itself may have sent
         // beats for a late grant.
-        if self.first_asked.is_none_or(|(first, _)| first != (round, request.nonce)) {
-            self.first_asked = Some(((round, request.nonce), Instant::now()));
+        if self.first_asked.is_none_or(|(first, _)| first != (epoch, request.nonce)) {
+            self.first_asked = Some(((epoch, request.nonce), Instant::now()));
         }
         match &mut self.pending_grant {
-            Some(pending_grant) if pending_grant.round == round => pending_grant.request = request,
+            Some(pending_grant) if pending_grant.epoch == epoch => pending_grant.request = request,
             _ => {
-                let proof = self.control.request_proof(Urgency::Regular).await;
-                self.pending_grant = Some(PendingGrant { request, round, proof });
+                let proof = self.control.request_proof(Proof::NextHeartbeat).await;
+                self.pending_grant = Some(PendingGrant { request, epoch, proof });
             }
         }
     }
@@ -358,7 +358,7 @@ impl SessionStream {
     /// Proposes the grant, unless another process may hold a session under this name. The runner asks again with each
     /// beat.
     async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
-        let PendingGrant { request, round, proof: _ } = self.pending_grant.take().filter(|_| is_proven)?;
+        let PendingGrant { request, epoch, proof: _ } = self.pending_grant.take().filter(|_| is_proven)?;
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
         match duplicates::of(&self.control, &self.lease_task, &request, since).await {
@@ -375,20 +375,20 @@ impl SessionStream {
             !self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })),
             "a runner must have at most one grant under way"
         );
-        let reply = self.control.submit_in(round, command).await;
+        let reply = self.control.submit_in(epoch, command).await;
         self.under_way.push_back((ProposedMessage::Session { nonce }, reply));
         None
     }
 
     /// Whether an observation must be proposed. A repetition need not be, unless a proposal of its sequence has failed.
-    fn is_new(&mut self, session: SessionId, round: u64, number: u64) -> bool {
-        let known = self.submitted.as_mut().filter(|known| (known.session, known.round) == (session, round));
+    fn is_new(&mut self, session: SessionId, epoch: u64, number: u64) -> bool {
+        let known = self.submitted.as_mut().filter(|known| (known.session, known.epoch) == (session, epoch));
         match known {
             Some(known) if (known.first..=known.last).contains(&number) => return false,
             Some(known) if number == known.last + 1 => known.last = number,
             _ => {
                 self.sequence += 1;
-                self.submitted = Some(SubmittedObservations { session, round, first: number, last: number });
+                self.submitted = Some(SubmittedObservations { session, epoch, first: number, last: number });
             }
         }
         true
@@ -488,7 +488,7 @@ impl SessionStream {
     fn next_desired_state(&mut self) -> Option<LeaderWord> {
         let session = self.session?;
         // Never borrow the leadership and the state at once. With a writer waiting for each lock, that can deadlock.
-        let Some(round) = self.control.led_round() else {
+        let Some(epoch) = self.control.leader_epoch() else {
             self.sent = None;
             return None;
         };
@@ -496,9 +496,9 @@ impl SessionStream {
             let published = self.control.published.borrow();
             (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
         };
-        self.sent.take_if(|sent| sent.under != (session, round));
+        self.sent.take_if(|sent| sent.under != (session, epoch));
         self.sent
-            .get_or_insert_with(|| SentAssignments::nothing((session, round), self.takes_changes))
+            .get_or_insert_with(|| SentAssignments::nothing((session, epoch), self.takes_changes))
             .next(&self.node, &cluster, index)
     }
 
@@ -519,9 +519,9 @@ impl SessionStream {
     /// The members of the Raft group, if they have changed since they were last sent in this leadership. A runner gets
     /// them even before it has a session, because its configured voters may be outdated.
     fn next_members(&mut self) -> Option<LeaderWord> {
-        let round = self.control.led_round()?;
+        let epoch = self.control.leader_epoch()?;
         let stored = self.control.published.borrow().membership.clone();
-        let now = Some((round, stored.log_id().as_ref()?.index));
+        let now = Some((epoch, stored.log_id().as_ref()?.index));
         if std::mem::replace(&mut self.sent_members, now) == now {
             return None;
         }

@@ -42,7 +42,7 @@ use futures_util::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use pando_node_host::disk::Disk;
-use pando_node_host::threads::DropAside;
+use pando_node_host::threads::DropOnDiskThread;
 use pando_protocol::codec::CodecError;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ struct Shared {
     /// One permit for each byte that may still be appended before the next sync ends.
     unsynced_budget: Arc<Semaphore>,
     most_unsynced: usize,
-    thread: DropAside<StorageThread>,
+    thread: DropOnDiskThread<StorageThread>,
 }
 
 /// The log as it will be once the storage thread has written all changes.
@@ -168,14 +168,14 @@ impl LogStore {
             state: Mutex::new(state),
             unsynced_budget: Arc::new(Semaphore::new(options.flush_queue_bytes)),
             most_unsynced: options.flush_queue_bytes,
-            thread: DropAside::new(thread),
+            thread: DropOnDiskThread::new(thread),
         };
         Ok(Self { shared: Arc::new(shared), took: Instruments::default().sync, disk: Disk::new(folder) })
     }
 
     /// Makes the log record how long each append takes to reach the disk.
     #[must_use]
-    pub fn noting(self, took: Durations) -> Self {
+    pub fn with_metrics(self, took: Durations) -> Self {
         Self { took, ..self }
     }
 

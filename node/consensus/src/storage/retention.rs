@@ -174,7 +174,7 @@ pub struct Retention {
     /// The sizes at which to take snapshots and to purge.
     pub limits: Limits,
     /// Publishes the sizes of the log and the snapshot after each check.
-    pub kept: watch::Sender<OnDisk>,
+    pub on_disk: watch::Sender<OnDisk>,
 }
 
 impl Retention {
@@ -184,7 +184,7 @@ impl Retention {
             tokio::time::sleep(self.limits.interval).await;
             let reading = self.read(&raft).await?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();
-            self.kept.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
+            self.on_disk.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
             let decision = step(&reading, &self.limits);
             if carry_out(&raft, decision).await.is_err() {
                 // Raft has ended. `leadership::follow` reports the reason.

@@ -19,7 +19,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use pando_node_host::threads::DropAside;
+use pando_node_host::threads::DropOnDiskThread;
 use pando_supervision::Cluster;
 use pando_supervision::parts::from_parts;
 
@@ -35,7 +35,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// newer snapshot has replaced it.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    content: Arc<DropAside<SnapshotContent>>,
+    content: Arc<DropOnDiskThread<SnapshotContent>>,
 }
 
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl Drop for SnapshotContent {
 
 /// Reads at its own position, so that several readers can share one open file.
 struct ContentReader {
-    content: Arc<DropAside<SnapshotContent>>,
+    content: Arc<DropOnDiskThread<SnapshotContent>>,
     position: u64,
 }
 

@@ -67,11 +67,11 @@ impl WallClock {
         }
     }
 
-    /// Whether the clock is checked well enough to fire schedules in the leadership `round`. A new leader without a
+    /// Whether the clock is checked well enough to fire schedules in the leadership `epoch`. A new leader without a
     /// result of the comparison must first ask the other voters once.
-    pub fn is_checked(&self, round: u64) -> bool {
+    pub fn is_checked(&self, epoch: u64) -> bool {
         let comparison = self.comparison();
-        comparison.asked_in == Some(round) || comparison.verdict(human::now()) != ClockVerdict::Undecided
+        comparison.asked_in == Some(epoch) || comparison.verdict(human::now()) != ClockVerdict::Undecided
     }
 
     fn verdict(&self) -> ClockVerdict {
@@ -111,17 +111,17 @@ pub async fn compare(
     let mut asked = None::<Instant>;
     let mut was_wrong = false;
     loop {
-        let round = control.as_ref().and_then(Control::led_round);
+        let epoch = control.as_ref().and_then(Control::leader_epoch);
         let verdict = clock.verdict();
         let is_settled_agent = control.is_none() && verdict == ClockVerdict::Right;
         let pause = if is_settled_agent { AGENTS_ASK_EVERY } else { VOTERS_ASK_EVERY };
         let has_changed = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
-        let is_new_leader = round.is_some() && clock.comparison().asked_in != round;
+        let is_new_leader = epoch.is_some() && clock.comparison().asked_in != epoch;
         let is_due = has_changed || asked.is_none_or(|asked| asked.elapsed() >= pause);
         if is_new_leader || (is_due && has_joined()) {
             asked = Some(Instant::now());
             ask_voters(clock, &own, &peers, &directory).await;
-            clock.comparison().asked_in = round;
+            clock.comparison().asked_in = epoch;
             let wrong = match clock.verdict() {
                 ClockVerdict::Wrong(witness, time) => Some((witness, time)),
                 ClockVerdict::Right | ClockVerdict::Undecided => None,

@@ -15,7 +15,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
 /// Reports a slow disk, lasting detours and an expiring certificate. It never returns.
-pub async fn look(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
+pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let slow = disk.slowness().map(|time| {

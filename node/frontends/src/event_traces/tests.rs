@@ -1,5 +1,5 @@
-use pando_node_consensus::sessions::fixture::{Plane, simulated};
-use pando_node_telemetry::traces::fixture::{Kept, names, text};
+use pando_node_consensus::sessions::fixture::{FakeControlPlane, simulated};
+use pando_node_telemetry::traces::fixture::{RecordingSink, names, text};
 use pando_protocol::ids::{ClientId, Incarnation};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::{NodeRole, Observation, SessionRequest};
@@ -193,19 +193,19 @@ fn a_new_leader_tells_what_the_former_one_would_have_told() {
 #[test]
 fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
     simulated(async {
-        let plane = Plane::start();
-        let kept = Kept::default();
-        tokio::spawn(follow(plane.control.clone(), kept.traces(1.0), "c".into()));
+        let plane = FakeControlPlane::start();
+        let sink = RecordingSink::default();
+        tokio::spawn(follow(plane.control.clone(), sink.traces(1.0), "c".into()));
         plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
         let write =
             Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
-        plane.control.events.tell(events);
+        plane.control.events.publish(events);
         tokio::time::sleep(Duration::from_secs(599)).await;
-        assert_eq!(names(&kept.0.lock().unwrap()), []);
+        assert_eq!(names(&sink.0.lock().unwrap()), []);
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let spans = kept.0.lock().unwrap().clone();
+        let spans = sink.0.lock().unwrap().clone();
         assert_eq!(names(&spans), [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]);
         let why = spans[2].error.as_deref().unwrap();
         assert_eq!(why, "ten minutes have passed, and 1 of 1 children are not ready, /t/a first");

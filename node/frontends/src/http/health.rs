@@ -38,7 +38,7 @@ use super::credentials::ViewerCheck;
 use crate::metrics::{self, Unreadiness};
 
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const SCRAPE_QUEUE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The data that the health and metrics routes report.
 pub struct HttpState {
@@ -177,7 +177,7 @@ async fn metrics(
         lease: node_state.lease,
         runs: node_state.children.board().read(None, true).await,
         services: node_state.services.read(),
-        disk_space: node_state.children.room(),
+        disk_space: node_state.children.disk_space(),
         certificate_end: node_state.credentials.now().valid_until(),
         memory: node_state.memory.clone(),
         node: node_state.node.clone(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pando_node_host::transport::liveness::notice_lost_machines;
+use pando_node_host::transport::liveness::enable_keepalive;
 use pando_node_runner::children::{ChildConnection, ClientAddresses};
 use pando_protocol::ids::Incarnation;
 use pando_protocol::service::{RouteNode, RoutingTable, ServiceRoute};
@@ -91,7 +91,7 @@ async fn count_queue(listener: &ServiceListener, counters: &ClientCounters) -> I
 
 impl Forwarder {
     async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
-        _ = client.set_nodelay(true).and_then(|()| notice_lost_machines(&client));
+        _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
         let (port, waiting) = (ends.destination.port(), Counted::new(&counters.waiting));
         let link = self.find_worker(ends, turn).await;
         drop(waiting);
@@ -234,7 +234,7 @@ impl Forwarder {
         match self.spare.take(&node.name) {
             Some(tunnel) => Ok((tunnel, false)),
             None => Ok((
-                Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.affiliation().id())).await?,
+                Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.cluster_id_check().id())).await?,
                 true,
             )),
         }

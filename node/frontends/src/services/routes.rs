@@ -14,11 +14,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps [`Control::routes`] current until the control plane ends.
 pub async fn derive_routes(mut control: Control) {
-    let mut last_round = None;
-    while let Ok(round) = control.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
+    let mut last_epoch = None;
+    while let Ok(epoch) = control.leadership.wait_for(|now| now.leads).await.map(|now| now.epoch) {
         // The nodes may have newer routes from another leader, so each leadership sends its own.
-        let is_new_round = last_round.replace(round) != Some(round);
-        let pause = update(&mut control, is_new_round);
+        let is_new_epoch = last_epoch.replace(epoch) != Some(epoch);
+        let pause = update(&mut control, is_new_epoch);
         if pause >= Duration::from_millis(1) {
             sleep(pause).await;
         }
@@ -33,7 +33,7 @@ pub async fn derive_routes(mut control: Control) {
 }
 
 /// Publishes the routes if they have changed. Returns a pause that keeps large services from occupying the leader.
-fn update(control: &mut Control, is_new_round: bool) -> Duration {
+fn update(control: &mut Control, is_new_epoch: bool) -> Duration {
     let (cluster, index) = {
         let published = control.published.borrow_and_update();
         (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
@@ -41,7 +41,7 @@ fn update(control: &mut Control, is_new_round: bool) -> Duration {
     let (old, new) = (control.routes.borrow().clone(), routing_table(&cluster, index));
     let size = new.nodes.len() + new.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
     let mut work = size * 10;
-    if is_new_round || (&old.services, &old.nodes, &old.terms) != (&new.services, &new.nodes, &new.terms) {
+    if is_new_epoch || (&old.services, &old.nodes, &old.terms) != (&new.services, &new.nodes, &new.terms) {
         work += size * new.nodes.len();
         control.routes.send_replace(Arc::new(new));
     }

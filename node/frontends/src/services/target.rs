@@ -47,8 +47,11 @@ pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::
 
 async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: std::net::TcpStream) -> io::Result<()> {
     let identity = forwarder.credentials.now();
-    let handshake =
-        Box::pin(tunnel::accept(TcpStream::from_std(socket)?, &identity, forwarder.credentials.affiliation().id()));
+    let handshake = Box::pin(tunnel::accept(
+        TcpStream::from_std(socket)?,
+        &identity,
+        forwarder.credentials.cluster_id_check().id(),
+    ));
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
     loop {
         let (run, port, client) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pando_node_host::transport::liveness::{self, TUNNEL_MARK, notice_lost_machines, verified};
+use pando_node_host::transport::liveness::{self, TUNNEL_MARK, enable_keepalive, verified};
 use pando_node_host::transport::{handshake_id, tcp};
 use pando_node_runner::children::ClientAddresses;
 use pando_protocol::client::identity::Identity;
@@ -38,7 +38,7 @@ pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
     let mut socket = tcp::connect(&node.address).await?;
     socket.set_nodelay(true)?;
-    notice_lost_machines(&socket)?;
+    enable_keepalive(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;
     let name = ServerName::try_from(identity.server_name(&node.name)).map_err(io::Error::other)?;
     let stream =

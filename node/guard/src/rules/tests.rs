@@ -53,7 +53,7 @@ fn guarded() -> GuardRules {
 }
 
 fn refused(number: u64) -> [GuardAction; 2] {
-    [GuardAction::Refuse(run(number)), GuardAction::Tell(FromGuard::NotStarted { run: run(number) })]
+    [GuardAction::Refuse(run(number)), GuardAction::NotifyNode(FromGuard::NotStarted { run: run(number) })]
 }
 
 #[test]
@@ -73,15 +73,15 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
     let actions = rules.step(at(1000), renew(SESSION, 9000));
     assert_eq!(
         actions,
-        [GuardAction::Tell(FromGuard::Fenced { session: SESSION }), GuardAction::Order(run(1), ToReaper::Kill)]
+        [GuardAction::NotifyNode(FromGuard::Fenced { session: SESSION }), GuardAction::Order(run(1), ToReaper::Kill)]
     );
     assert_eq!(rules.step(at(1000), start(2, SESSION)), refused(2));
     let actions = rules.step(at(1001), final_report(1));
     assert_eq!(
         actions,
         [
-            GuardAction::Tell(ended(1, EndedHow::Code(0), false)),
-            GuardAction::Tell(FromGuard::Gone { session: SESSION })
+            GuardAction::NotifyNode(ended(1, EndedHow::Code(0), false)),
+            GuardAction::NotifyNode(FromGuard::Gone { session: SESSION })
         ]
     );
     assert_eq!(rules.step(at(1002), renew(SESSION, 9000)), [], "what is over stays over");
@@ -92,7 +92,7 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
 fn a_renewal_that_was_overtaken_takes_nothing_back() {
     let mut rules = guarded();
     let renewed = FromGuard::Renewed { session: SESSION, kill_at: at(1000) };
-    assert_eq!(rules.step(at(1), renew(SESSION, 500)), [GuardAction::Tell(renewed)]);
+    assert_eq!(rules.step(at(1), renew(SESSION, 500)), [GuardAction::NotifyNode(renewed)]);
     assert_eq!(rules.next_deadline(), Some(at(1000)));
     assert_eq!(rules.step(at(999), GuardInput::Tick), []);
 }
@@ -107,7 +107,7 @@ fn a_reaper_that_does_not_obey_is_killed_and_its_run_counts_as_killed() {
     assert_eq!(rules.step(deadline, GuardInput::Tick), [GuardAction::KillReaper(run(1))]);
     assert_eq!(rules.step(deadline, GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
     let actions = rules.step(deadline, GuardInput::OrphansGone);
-    assert_eq!(actions, [GuardAction::Tell(ended(1, EndedHow::Signal(Signal::KILL), true))]);
+    assert_eq!(actions, [GuardAction::NotifyNode(ended(1, EndedHow::Signal(Signal::KILL), true))]);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_reaper_that_is_gone_without_a_final_report_is_lost_once_its_orphans_are_gon
     let mut rules = guarded();
     assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
     let actions = rules.step(at(11), GuardInput::OrphansGone);
-    assert_eq!(actions, [GuardAction::Tell(ended(1, EndedHow::ReaperLost, false))]);
+    assert_eq!(actions, [GuardAction::NotifyNode(ended(1, EndedHow::ReaperLost, false))]);
     let mut rules = guarded();
     rules.step(at(10), final_report(1));
     assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [], "after its last word it may go");
@@ -192,13 +192,13 @@ fn a_surviving_run_outlives_its_session_and_ends_by_an_order_of_its_own() {
         let actions = rules.step(at(now), event);
         assert_eq!(actions.last(), Some(&GuardAction::Order(run(1), ToReaper::Kill)));
         assert!(!actions.contains(&GuardAction::Order(run(2), ToReaper::Kill)), "{actions:?}");
-        let gone = GuardAction::Tell(FromGuard::Gone { session: SESSION });
+        let gone = GuardAction::NotifyNode(FromGuard::Gone { session: SESSION });
         assert_eq!(rules.step(at(now), final_report(1)).last(), Some(&gone), "nothing else is left");
         assert_eq!(rules.step(at(now), start(3, SESSION)), refused(3), "what is over stays over");
         let stop = ToGuard::Stop { run: run(2), signal: Signal::TERM, grace: None };
         let ordered = GuardAction::Order(run(2), ToReaper::Stop { signal: Signal::TERM, grace: None });
         assert_eq!(rules.step(at(60_000), GuardInput::Node(stop)), [ordered]);
-        let ended = GuardAction::Tell(ended(2, EndedHow::Code(0), false));
+        let ended = GuardAction::NotifyNode(ended(2, EndedHow::Code(0), false));
         assert_eq!(rules.step(at(60_001), final_report(2)), [ended]);
     }
 }
@@ -249,7 +249,7 @@ fn with_limit(limit: StopLimit) -> GuardRules {
 
 fn overdue() -> [GuardAction; 2] {
     let stop = ToReaper::Stop { signal: Signal::TERM, grace: Some(LIMIT.grace) };
-    [GuardAction::Tell(FromGuard::Overdue { run: run(1) }), GuardAction::Order(run(1), stop)]
+    [GuardAction::NotifyNode(FromGuard::Overdue { run: run(1) }), GuardAction::Order(run(1), stop)]
 }
 
 fn adopt() -> GuardInput {
@@ -260,7 +260,7 @@ fn adopt() -> GuardInput {
 fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it() {
     let mut rules = with_limit(LIMIT);
     let gone = [FromGuard::Fenced { session: SESSION }, FromGuard::Gone { session: SESSION }];
-    assert_eq!(rules.step(at(2850), GuardInput::Tick), gone.map(GuardAction::Tell));
+    assert_eq!(rules.step(at(2850), GuardInput::Tick), gone.map(GuardAction::NotifyNode));
     assert_eq!(rules.next_deadline(), Some(at(31_000)));
     assert_eq!(rules.step(at(32_000), GuardInput::Tick), overdue(), "the guard wakes up late");
     rules.step(at(33_000), renew(NEXT, 90_000));

@@ -27,7 +27,7 @@ impl fmt::Display for MemoryReading {
 
 /// Reads all limits and returns the tightest. A limit that cannot be read is ignored.
 pub fn read(flag: Option<u64>) -> MemoryReading {
-    if crate::played::surroundings().is_some() {
+    if crate::simulated::simulator().is_some() {
         return MemoryReading { usable: flag.unwrap_or(UNLIMITED), used: 0, source: "the simulator" };
     }
     let text = |file: &str| read_to_string(file).unwrap_or_default();

@@ -28,7 +28,7 @@ use crate::threads::DiskThreads;
 #[derive(Debug, Clone)]
 pub struct Credentials {
     current: watch::Receiver<Identity>,
-    affiliation: super::Affiliation,
+    cluster_id_check: super::ClusterIdCheck,
     folder: Arc<Path>,
 }
 
@@ -89,7 +89,7 @@ impl Credentials {
     ) -> (Self, Renewal) {
         let (current, credentials) = watch::channel(identity);
         let credentials =
-            Self { current: credentials, affiliation: Default::default(), folder: folder.as_path().into() };
+            Self { current: credentials, cluster_id_check: Default::default(), folder: folder.as_path().into() };
         let last_error = None;
         let expiry_warned_at = None;
         let renewal = Renewal { folder, endpoint, tuning, current, current_files: files, last_error, expiry_warned_at };
@@ -98,12 +98,12 @@ impl Credentials {
 
     /// Credentials that are never renewed.
     pub fn fixed(identity: Identity) -> Self {
-        Self { current: watch::channel(identity).1, affiliation: Default::default(), folder: Path::new("").into() }
+        Self { current: watch::channel(identity).1, cluster_id_check: Default::default(), folder: Path::new("").into() }
     }
 
     /// The check of cluster ids, which also knows the id of this node's cluster.
-    pub fn affiliation(&self) -> &super::Affiliation {
-        &self.affiliation
+    pub fn cluster_id_check(&self) -> &super::ClusterIdCheck {
+        &self.cluster_id_check
     }
 
     /// The identity for a handshake that begins now.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::affiliation::{Affiliation, Card, ConnectionEnds};
+use super::cluster_id_check::{ClusterIdCheck, ConnectionEnds, Handshake};
 
 /// The first byte of the stream of this exchange. No [`Channel`] has this number.
 pub(super) const MARK: u8 = 0x80;
@@ -45,17 +45,17 @@ pub(super) type Updates = AbortOnDropHandle<()>;
 /// Exchanges handshakes with the node that was dialled. Returns `None` if its build has no cluster ids. Fails if the
 /// node belongs to another cluster or does not answer.
 pub(super) async fn initiate(
-    affiliation: &Affiliation,
+    cluster_id_check: &ClusterIdCheck,
     ends: ConnectionEnds,
     connection: &Connection,
 ) -> Result<Option<Updates>, String> {
     let (send, receive) = connection.open_bi().await.map_err(|lost| quic::describe(&lost))?;
     let stream = (FrameWriter::on(connection, send), FrameReader::new(receive));
-    let mut exchange = IdExchange::new(affiliation, ends, stream);
+    let mut exchange = IdExchange::new(cluster_id_check, ends, stream);
     let answer = timeout(LIMIT, async {
         _ = exchange.writer.send_unchanged(&[MARK]).await;
         exchange.send_if_changed().await;
-        exchange.reader.next::<Card>().await
+        exchange.reader.next::<Handshake>().await
     });
     let theirs = match (answer.await, connection.close_reason()) {
         (Ok(Ok(Some(handshake))), _) => handshake,
@@ -66,7 +66,7 @@ pub(super) async fn initiate(
         (Ok(Err(error)), None) => return Err(error.to_string()),
         (Err(_), None) => return Err(format!("it did not name its cluster within {LIMIT:?}")),
     };
-    affiliation
+    cluster_id_check
         .check_peer(&exchange.ends, &theirs)
         .inspect_err(|why| quic::close(connection, CloseCode::Unwelcome, why))?;
     let connection = connection.clone();
@@ -79,14 +79,14 @@ pub(super) async fn initiate(
 
 /// Answers the handshake of a dialling node, and records its cluster in `peer_cluster`.
 pub(super) async fn respond(
-    affiliation: &Affiliation,
+    cluster_id_check: &ClusterIdCheck,
     ends: ConnectionEnds,
     connection: &Connection,
     stream: (FrameWriter, FrameReader),
     peer_cluster: &watch::Sender<PeerCluster>,
 ) {
-    let mut exchange = IdExchange::new(affiliation, ends, stream);
-    let Ok(Ok(theirs)) = timeout(LIMIT, exchange.reader.expect::<Card>()).await else {
+    let mut exchange = IdExchange::new(cluster_id_check, ends, stream);
+    let Ok(Ok(theirs)) = timeout(LIMIT, exchange.reader.expect::<Handshake>()).await else {
         return quic::close(connection, CloseCode::Done, "the greeting did not arrive");
     };
     if let Err(why) = exchange.follow(theirs, |now| _ = peer_cluster.send_replace(now)).await {
@@ -99,7 +99,7 @@ pub(super) async fn respond(
 /// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver. Nor do
 /// the requests that a new node passes on, so that its clients learn at once that it has not joined.
 pub(super) async fn admit(
-    affiliation: &Affiliation,
+    cluster_id_check: &ClusterIdCheck,
     channel: Channel,
     connection: &Connection,
     peer_cluster: &watch::Sender<PeerCluster>,
@@ -110,13 +110,13 @@ pub(super) async fn admit(
         PeerCluster::Nothing => Some(true),
         PeerCluster::Foreign => Some(false),
         PeerCluster::Cluster(theirs) => {
-            (is_raft || (is_request && theirs.is_none()) || theirs == affiliation.id()).then_some(true)
+            (is_raft || (is_request && theirs.is_none()) || theirs == cluster_id_check.id()).then_some(true)
         }
     };
     if let Some(is_admitted) = decided() {
         return is_admitted;
     }
-    let mut ours = affiliation.watch();
+    let mut ours = cluster_id_check.watch();
     let mut theirs = peer_cluster.subscribe();
     let waited = timeout(LIMIT, async {
         loop {
@@ -143,19 +143,30 @@ async fn close_after_delay(connection: &Connection, why: &str) {
 }
 
 struct IdExchange {
-    affiliation: Affiliation,
+    cluster_id_check: ClusterIdCheck,
     ends: ConnectionEnds,
-    ours: watch::Receiver<Card>,
-    sent: Option<Card>,
+    ours: watch::Receiver<Handshake>,
+    sent: Option<Handshake>,
     writer: FrameWriter,
     reader: FrameReader,
 }
 
 impl IdExchange {
-    fn new(affiliation: &Affiliation, ends: ConnectionEnds, (writer, reader): (FrameWriter, FrameReader)) -> Self {
+    fn new(
+        cluster_id_check: &ClusterIdCheck,
+        ends: ConnectionEnds,
+        (writer, reader): (FrameWriter, FrameReader),
+    ) -> Self {
         // Beats wait for this exchange, so it gets their priority.
         writer.rank(Channel::Lease);
-        Self { affiliation: affiliation.clone(), ends, ours: affiliation.watch(), sent: None, writer, reader }
+        Self {
+            cluster_id_check: cluster_id_check.clone(),
+            ends,
+            ours: cluster_id_check.watch(),
+            sent: None,
+            writer,
+            reader,
+        }
     }
 
     /// Sends this node's handshake if it has changed.
@@ -169,9 +180,9 @@ impl IdExchange {
     }
 
     /// Compares the handshakes whenever one changes, until both nodes have the same id or the stream ends.
-    async fn follow(&mut self, mut theirs: Card, record: impl Fn(PeerCluster)) -> Result<(), String> {
+    async fn follow(&mut self, mut theirs: Handshake, record: impl Fn(PeerCluster)) -> Result<(), String> {
         loop {
-            let checked = self.affiliation.check_peer(&self.ends, &theirs);
+            let checked = self.cluster_id_check.check_peer(&self.ends, &theirs);
             record(if checked.is_ok() { PeerCluster::Cluster(theirs.cluster) } else { PeerCluster::Foreign });
             let before = self.sent.clone();
             self.send_if_changed().await;
@@ -185,7 +196,7 @@ impl IdExchange {
             }
             tokio::select! {
                 biased;
-                handshake = self.reader.next::<Card>() => match handshake {
+                handshake = self.reader.next::<Handshake>() => match handshake {
                     Ok(Some(handshake)) => theirs = handshake,
                     Ok(None) | Err(_) => return Ok(()),
                 },

@@ -47,7 +47,7 @@ pub enum FirstWord {
 
 /// An obituary and the channel for its reply. The sender's certificate was checked to be that of the node that the
 /// obituary names.
-pub type Notice = (Obituary, oneshot::Sender<ObituaryReply>);
+pub type ReceivedObituary = (Obituary, oneshot::Sender<ObituaryReply>);
 
 /// A connection that begins with this byte is a tunnel for services. A TLS handshake never begins with it.
 pub const TUNNEL_MARK: u8 = b'T';
@@ -59,7 +59,7 @@ pub const TUNNEL_MARK: u8 = b'T';
 pub async fn serve(
     mut listener: NodeListener,
     credentials: Credentials,
-    obituaries: mpsc::Sender<Notice>,
+    obituaries: mpsc::Sender<ReceivedObituary>,
     tunnels: mpsc::Sender<std::net::TcpStream>,
     stop: CancellationToken,
 ) {
@@ -80,8 +80,13 @@ pub async fn serve(
             debug!(%peer, "refused: {CONNECTIONS} liveness connections are open");
             continue;
         };
-        let served =
-            connection(socket, credentials.now(), credentials.affiliation().id(), obituaries.clone(), tunnels.clone());
+        let served = connection(
+            socket,
+            credentials.now(),
+            credentials.cluster_id_check().id(),
+            obituaries.clone(),
+            tunnels.clone(),
+        );
         let stop = stop.clone();
         tasks.spawn(async move {
             let _permit = permit;
@@ -104,11 +109,11 @@ async fn connection(
     mut socket: NodeStream,
     identity: Identity,
     cluster: Option<ClusterId>,
-    obituaries: mpsc::Sender<Notice>,
+    obituaries: mpsc::Sender<ReceivedObituary>,
     tunnels: mpsc::Sender<std::net::TcpStream>,
 ) -> io::Result<()> {
     if let Either::Left(real) = socket {
-        notice_lost_machines(&real)?;
+        enable_keepalive(&real)?;
         real.set_nodelay(true)?;
         let mut first = [0];
         timeout(SETUP, real.peek(&mut first)).await.map_err(|_| late("handshake", SETUP))??;
@@ -157,7 +162,11 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Passes an obituary on if its sender may send it.
-async fn forward_obituary(obituary: Obituary, peer: &NodeName, obituaries: &mpsc::Sender<Notice>) -> ObituaryReply {
+async fn forward_obituary(
+    obituary: Obituary,
+    peer: &NodeName,
+    obituaries: &mpsc::Sender<ReceivedObituary>,
+) -> ObituaryReply {
     if obituary.node != *peer {
         debug!(%peer, node = %obituary.node, "an obituary for another node was refused");
         return ObituaryReply::Refused;
@@ -281,7 +290,7 @@ pub async fn read_frame<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpi
 
 /// Turns on TCP keepalive. A peer whose machine has vanished closes nothing, so its connection would otherwise stay
 /// open forever.
-pub fn notice_lost_machines(socket: &TcpStream) -> io::Result<()> {
+pub fn enable_keepalive(socket: &TcpStream) -> io::Result<()> {
     rustix::net::sockopt::set_socket_keepalive(socket, true)?;
     rustix::net::sockopt::set_tcp_keepidle(socket, KEEP_ALIVE)?;
     Ok(())
@@ -322,7 +331,7 @@ mod tests {
 
     struct Voter {
         address: String,
-        notices: mpsc::Receiver<Notice>,
+        notices: mpsc::Receiver<ReceivedObituary>,
         stop: CancellationToken,
         serving: JoinHandle<()>,
     }

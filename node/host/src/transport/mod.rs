@@ -12,7 +12,7 @@
 //!
 //! Every connection uses mutual TLS. The code that serves a channel decides what the peer may do.
 
-pub mod affiliation;
+pub mod cluster_id_check;
 pub mod credentials;
 pub mod detour;
 pub mod liveness;
@@ -23,7 +23,7 @@ mod round_trip;
 pub mod server;
 pub mod tcp;
 
-pub use affiliation::Affiliation;
+pub use cluster_id_check::ClusterIdCheck;
 pub use credentials::Credentials;
 pub use peers::{Lane, Peers};
 pub use server::IncomingStream;

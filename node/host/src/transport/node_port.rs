@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 
 use super::tcp;
-use crate::played::{self, Connections, PlayedStream};
+use crate::simulated::{self, Connections, SimulatedStream};
 
 /// A TCP connection between two nodes. The left variant is real, and the right one is simulated.
-pub type NodeStream = Either<TcpStream, Box<dyn PlayedStream>>;
+pub type NodeStream = Either<TcpStream, Box<dyn SimulatedStream>>;
 
 /// The TCP port of a node.
 #[derive(Debug)]
@@ -20,14 +20,14 @@ pub enum NodeListener {
     /// A socket of the kernel.
     Real(TcpListener),
     /// A port of a simulator.
-    Played(Connections),
+    Simulated(Connections),
 }
 
 impl NodeListener {
     /// Listens on an address.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
-        match played::surroundings() {
-            Some(played) => Ok(Self::Played(played.listen())),
+        match simulated::simulator() {
+            Some(simulator) => Ok(Self::Simulated(simulator.listen())),
             None => tcp::listen(address).map(Self::Real),
         }
     }
@@ -36,7 +36,7 @@ impl NodeListener {
     pub(super) async fn accept(&mut self) -> io::Result<(NodeStream, SocketAddr)> {
         match self {
             Self::Real(listener) => listener.accept().await.map(|(socket, peer)| (Either::Left(socket), peer)),
-            Self::Played(connections) => {
+            Self::Simulated(connections) => {
                 let (stream, peer) = connections.recv().await.ok_or(io::ErrorKind::NotConnected)?;
                 Ok((Either::Right(stream), peer))
             }
@@ -46,9 +46,9 @@ impl NodeListener {
 
 /// Opens the QUIC endpoint of a node.
 pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Result<Bound> {
-    let Some(played) = played::surroundings() else { return quic::bind(identity, address, tuning) };
+    let Some(simulator) = simulated::simulator() else { return quic::bind(identity, address, tuning) };
     let bound = quic::bind(identity, (Ipv4Addr::LOCALHOST, 0).into(), tuning)?;
-    bound.endpoint.rebind_abstract(played.udp_socket())?;
+    bound.endpoint.rebind_abstract(simulator.udp_socket())?;
     Ok(bound)
 }
 
@@ -59,8 +59,8 @@ pub async fn connect(address: &str) -> io::Result<NodeStream> {
 
 /// Connects to one address of a node over TCP.
 pub(super) async fn connect_to(address: SocketAddr) -> io::Result<NodeStream> {
-    if let Some(played) = played::surroundings() {
-        return played.connect(address).await.map(Either::Right);
+    if let Some(simulator) = simulated::simulator() {
+        return simulator.connect(address).await.map(Either::Right);
     }
     let socket = tcp::connect_to(address).await?;
     socket.set_nodelay(true)?;

@@ -32,9 +32,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
-use super::affiliation::ConnectionEnds;
+use super::cluster_id_check::ConnectionEnds;
 use super::id_exchange::{self, Updates};
-use super::{Affiliation, Credentials};
+use super::{ClusterIdCheck, Credentials};
 use crate::threads;
 
 /// The purpose of a connection. Lanes do not share a connection, because a slow receiver holds up all streams of its
@@ -132,8 +132,8 @@ impl Peers {
     }
 
     /// The check of cluster ids, which also knows the id of this node's cluster.
-    pub fn affiliation(&self) -> &Affiliation {
-        self.0.credentials.affiliation()
+    pub fn cluster_id_check(&self) -> &ClusterIdCheck {
+        self.0.credentials.cluster_id_check()
     }
 
     /// The certificate with which this node dials.
@@ -227,7 +227,7 @@ impl Peers {
     /// cluster.
     fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
         let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.id_updates.is_none();
-        self.affiliation().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
+        self.cluster_id_check().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
     }
 
     /// Takes a step under the lock, so that two callers never begin two dials.
@@ -286,7 +286,7 @@ impl Peers {
     /// Dials all addresses of a node side by side, and takes the first connection to a node of this cluster.
     async fn reach(&self, lane: Lane, name: &NodeName, stored: &str) -> Result<(Connection, Option<Updates>), String> {
         let pool = &self.0;
-        let affiliation = self.affiliation();
+        let cluster_id_check = self.cluster_id_check();
         let identity = pool.credentials.now();
         let mut endpoint = pool.endpoint.clone();
         quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
@@ -300,11 +300,12 @@ impl Peers {
                 let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
                 let ends = ConnectionEnds { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
-                id_exchange::initiate(affiliation, ends, &connection).await.map(|updates| (connection, updates))
+                id_exchange::initiate(cluster_id_check, ends, &connection).await.map(|updates| (connection, updates))
             };
             checked.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
         };
-        let addresses = if lane == Lane::Probe { vec![stored.to_owned()] } else { affiliation.addresses(name, stored) };
+        let addresses =
+            if lane == Lane::Probe { vec![stored.to_owned()] } else { cluster_id_check.addresses(name, stored) };
         let mut attempts = addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>();
         let mut failures = Vec::new();
         while let Some(attempt) = attempts.next().await {

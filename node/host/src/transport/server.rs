@@ -22,7 +22,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
 
 use super::Credentials;
-use super::affiliation::ConnectionEnds;
+use super::cluster_id_check::ConnectionEnds;
 use super::handshake_limits::{HandshakeLimiter, HandshakePermit, SessionPacer};
 use super::id_exchange::{self, PeerCluster};
 use crate::threads::Pool;
@@ -158,19 +158,25 @@ impl<S: Streams> Server<S> {
 
     async fn dispatch(self, caller: Caller, (writer, mut reader): (FrameWriter, FrameReader)) {
         let Caller { peer, purpose, connection, peer_cluster } = caller;
-        let affiliation = self.credentials.affiliation();
+        let cluster_id_check = self.credentials.cluster_id_check();
         let channel = match timeout(FIRST_BYTE, reader.channel()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(FrameError::UnknownChannel(id_exchange::MARK))) if peer.node().is_some() => {
                 let ends =
                     ConnectionEnds { own: self.credentials.now().name().clone(), peer: peer.name, has_dialled: false };
-                return Box::pin(id_exchange::respond(affiliation, ends, &connection, (writer, reader), &peer_cluster))
-                    .await;
+                return Box::pin(id_exchange::respond(
+                    cluster_id_check,
+                    ends,
+                    &connection,
+                    (writer, reader),
+                    &peer_cluster,
+                ))
+                .await;
             }
             Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
             Err(_) => return debug!(%peer, "a stream sent no request"),
         };
-        if id_exchange::admit(affiliation, channel, &connection, &peer_cluster).await {
+        if id_exchange::admit(cluster_id_check, channel, &connection, &peer_cluster).await {
             self.streams.serve(IncomingStream { peer, channel, purpose, reader, writer, connection }).await;
         }
     }

@@ -223,7 +223,7 @@ impl ChildDriver {
                 self.outbox.push_small(&ToGuard::Configure(self.configuration.clone()));
             }
             ChildOrder::SendToGuard(message) => self.outbox.push_small(&message),
-            ChildOrder::CallGuard(number) => self.outbox.push_small(&ToGuard::Call { number }),
+            ChildOrder::PingGuard(number) => self.outbox.push_small(&ToGuard::Call { number }),
             ChildOrder::KillGuard => {
                 // The guard does not exit cleanly now, so the node must sweep for the processes that it leaves.
                 self.killed_guard = true;

@@ -75,7 +75,7 @@ impl LogWriter {
         let (queue, mut jobs) = channel(WAITING_BATCHES);
         let data = disk.folder().to_owned();
         let thread = LogThread { disk, file_bytes };
-        if pando_node_host::played::surroundings().is_some() {
+        if pando_node_host::simulated::simulator().is_some() {
             tokio::spawn(async move {
                 while let Some(job) = jobs.recv().await {
                     thread.take(job);

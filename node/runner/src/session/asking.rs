@@ -14,7 +14,7 @@ use super::{Facts, HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
 use crate::lease::{Lease, SentBeat};
 use crate::messages::{ChildOrder, Processes};
-use crate::voters::Heard;
+use crate::voters::VoterEvent;
 
 /// The number of earlier nonces for which the runner still accepts a late grant. The runner uses each nonce for half a
 /// lease.
@@ -43,7 +43,7 @@ struct LateGrant {
     /// the runner declines the grant.
     lease: Lease,
     /// The desired states that have arrived for this session before it began. The leader does not repeat them.
-    orders: Vec<Heard>,
+    orders: Vec<VoterEvent>,
 }
 
 impl PendingSession {
@@ -103,15 +103,15 @@ impl<P: Processes> Runner<P> {
     }
 
     /// Handles a message about a late grant, and returns any other message.
-    pub(super) fn handle_late_grant_event(&mut self, event: Heard) -> Result<Option<Heard>, RunnerError> {
+    pub(super) fn handle_late_grant_event(&mut self, event: VoterEvent) -> Result<Option<VoterEvent>, RunnerError> {
         let now = self.processes.now();
         let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(event)) };
         let Some(late) = slot else { return Ok(Some(event)) };
         match event {
-            Heard::Message(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
-            Heard::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
-            Heard::Message(_, LeaderWord::Desired(_)) | Heard::Changed(..) => late.orders.push(event),
-            Heard::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
+            VoterEvent::Message(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
+            VoterEvent::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
+            VoterEvent::Message(_, LeaderWord::Desired(_)) | VoterEvent::Changed(..) => late.orders.push(event),
+            VoterEvent::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
                 let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
                 if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
                     self.begin(late.id, late.lease);

@@ -64,7 +64,7 @@ impl RunnerHandle {
     }
 
     /// A handle without a runner, for tests that send no requests.
-    pub fn to_nobody() -> Self {
+    pub fn detached() -> Self {
         Self::new().0
     }
 }

@@ -10,7 +10,7 @@ use super::{HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
 use crate::lease::SentBeat;
 use crate::messages::{ChildOrder, Processes};
-use crate::voters::{Heard, Voters};
+use crate::voters::{VoterEvent, Voters};
 
 impl<P: Processes> Runner<P> {
     /// Runs once in each beat period. It requests a session, or sends a beat and repeats the overdue observations.
@@ -21,7 +21,7 @@ impl<P: Processes> Runner<P> {
         // only after the end of the lease.
         let may_skip_ping = self.times.beat <= self.times.lease / 8;
         if !(std::mem::take(&mut self.was_renewed) && may_skip_ping) {
-            self.processes.order(ChildOrder::CallGuard(self.guard.ping(now)));
+            self.processes.order(ChildOrder::PingGuard(self.guard.ping(now)));
         }
         match &mut self.state {
             SessionState::Asking(_) => self.ask(now),
@@ -43,18 +43,18 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    pub(super) fn handle_voter_event(&mut self, event: Heard) -> Result<(), RunnerError> {
+    pub(super) fn handle_voter_event(&mut self, event: VoterEvent) -> Result<(), RunnerError> {
         let Some(event) = self.handle_late_grant_event(event)? else { return Ok(()) };
         match event {
-            Heard::Connected(voter) => {
+            VoterEvent::Connected(voter) => {
                 match &mut self.state {
                     SessionState::Asking(_) => self.beat(),
                     SessionState::Held(session) => session.resend_unconfirmed(&self.voters, &voter),
                 }
                 Ok(())
             }
-            Heard::Message(voter, message) => self.handle_leader_message(voter, message),
-            Heard::Changed(voter, changes, all) => {
+            VoterEvent::Message(voter, message) => self.handle_leader_message(voter, message),
+            VoterEvent::Changed(voter, changes, all) => {
                 if let SessionState::Held(session) = &mut self.state {
                     session.follow(&self.voters, &voter);
                     if changes.changed.session == session.id {
@@ -104,7 +104,7 @@ impl<P: Processes> Runner<P> {
                     self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
                     let ping = self.guard.ping(self.processes.now());
-                    self.processes.order(ChildOrder::CallGuard(ping));
+                    self.processes.order(ChildOrder::PingGuard(ping));
                     self.was_renewed = true;
                 }
             }

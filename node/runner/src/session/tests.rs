@@ -110,8 +110,8 @@ impl Processes for SimulatedProcesses {
                 *self.kill_at.lock().unwrap() = None;
                 self.note(Order::EndSession(session));
             }
-            ChildOrder::CallGuard(_) if *self.guard.lock().unwrap() == Guard::Hangs => {}
-            ChildOrder::CallGuard(number) => {
+            ChildOrder::PingGuard(_) if *self.guard.lock().unwrap() == Guard::Hangs => {}
+            ChildOrder::PingGuard(number) => {
                 self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
             }
             ChildOrder::KillGuard => self.note(Order::KillGuard),
@@ -128,7 +128,7 @@ struct World {
     messages: mpsc::Receiver<RunnerWord>,
     /// The messages that a follower receives.
     at_follower: mpsc::Receiver<RunnerWord>,
-    from_voters: mpsc::Sender<Heard>,
+    from_voters: mpsc::Sender<VoterEvent>,
     events: mpsc::Sender<ChildEvent>,
     orders: Arc<Mutex<Vec<Order>>>,
     guard: Arc<Mutex<Guard>>,
@@ -172,7 +172,7 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
         let pace = LeaseTimes { beat, lease: LEASE };
         let (runner, _handle) = Runner::new(facts, pace, voters, processes, record, another);
         let stop = CancellationToken::new();
-        let feeds = Feeds { heard: voter_events, children, stop_requested: stop.clone(), stop: stop.clone() };
+        let feeds = Feeds { voter_events, children, stop_requested: stop.clone(), stop: stop.clone() };
         let running = Some(tokio::spawn(runner.run(feeds)));
         let answers = true;
         test(&mut World {
@@ -250,7 +250,7 @@ fn gone(session: SessionId) -> ChildEvent {
 
 impl World {
     async fn leader_sends(&self, message: LeaderWord) {
-        self.from_voters.send(Heard::Message(leader(), message)).await.unwrap();
+        self.from_voters.send(VoterEvent::Message(leader(), message)).await.unwrap();
     }
 
     async fn applied(&self, session: SessionId, through: u64) {

@@ -39,7 +39,7 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     streams.sort_by_key(|stream| stream.channel as u8);
     let [session, lease, mail] = &mut streams[..] else { unreachable!() };
     assert_eq!([session.channel, lease.channel, mail.channel], [Channel::Session, Channel::Lease, Channel::Mail]);
-    assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(Heard::Connected(_)))));
+    assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(VoterEvent::Connected(_)))));
 
     // These messages exceed the window of the stream, and the test reads none of them.
     (1..=16).for_each(|number| voters.broadcast(&settled(number)));
@@ -57,14 +57,14 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     let flood = LeaderWord::Applied { session: SESSION, through: 1 };
     session.writer.send(&LeaderWord::Over { session: SESSION }).await.unwrap();
     let next = timeout(LIMIT, events.recv()).await.expect("a word on a stream that is blocked the other way");
-    assert!(matches!(next, Some(Heard::Message(_, LeaderWord::Over { .. }))), "{next:?}");
+    assert!(matches!(next, Some(VoterEvent::Message(_, LeaderWord::Over { .. }))), "{next:?}");
     let answer = LeaderWord::Answer { session: SESSION, number: 7 };
     for _ in 0..EVENTS_WAITING / 2 {
         mail.writer.send(&flood).await.unwrap();
     }
     lease.writer.send(&answer).await.unwrap();
     let answered =
-        async { while !matches!(events.recv().await, Some(Heard::Message(_, LeaderWord::Answer { .. }))) {} };
+        async { while !matches!(events.recv().await, Some(VoterEvent::Message(_, LeaderWord::Answer { .. }))) {} };
     timeout(LIMIT, answered).await.expect("an answer");
     stop.cancel();
 }
@@ -85,7 +85,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         streams.insert(stream.channel as u8, stream);
     }
     let mut connected = async || {
-        assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(Heard::Connected(_)))), "not told");
+        assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(VoterEvent::Connected(_)))), "not told");
     };
     connected().await;
     for channel in [Channel::Mail, Channel::Session] {

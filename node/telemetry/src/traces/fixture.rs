@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use super::{Span, SpanSink, Traces, Value};
 
 #[derive(Debug, Clone, Default)]
-pub struct Kept(pub Arc<Mutex<Vec<Span>>>);
+pub struct RecordingSink(pub Arc<Mutex<Vec<Span>>>);
 
-impl SpanSink for Kept {
+impl SpanSink for RecordingSink {
     fn take(&self, span: Span) {
         self.0.lock().unwrap().push(span);
     }
@@ -15,7 +15,7 @@ impl SpanSink for Kept {
     fn close(&self) {}
 }
 
-impl Kept {
+impl RecordingSink {
     pub fn traces(&self, share: f64) -> Traces {
         Traces::into_sink(Box::new(self.clone()), share)
     }

@@ -7,7 +7,7 @@ use pando_protocol::mail::{Hand, MAX_HEADERS, NewMessage, Settlement, Word};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::rejection::Rejection;
 
-use super::fixture::{Kept, text};
+use super::fixture::{RecordingSink, text};
 use super::*;
 
 const GIVEN: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -62,12 +62,12 @@ fn header_of(write: &Write) -> Option<&str> {
 
 #[test]
 fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() {
-    let kept = Kept::default();
-    let traces = kept.traces(0.0);
+    let sink = RecordingSink::default();
+    let traces = sink.traces(0.0);
     let mut write = send(&[(TRACEPARENT, GIVEN), ("order", "7")]);
     let sending = traces.send(&mut write);
     traces.sent(sending, &Err(Rejection::Unknown));
-    let [sent] = kept.taken().try_into().expect("one span");
+    let [sent] = sink.taken().try_into().expect("one span");
     let given = TraceContext::parse(GIVEN).unwrap();
     assert_eq!((sent.context.trace, sent.parent, sent.kind), (given.trace, Some(given.span), SpanKind::Producer));
     assert_eq!((sent.name.as_str(), sent.error), ("send /t/fed", Some(Rejection::Unknown.to_string())));
@@ -80,7 +80,7 @@ fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() 
     handling.begun(&[1, 2]);
     handling.settled(&[Settlement { hand: 1, word: Word::Failed { error: "no".into() } }]);
     handling.ended();
-    let taken = kept.taken();
+    let taken = sink.taken();
     let outcomes: Vec<_> = taken.iter().map(|span| (text(span, "pando.outcome"), span.error.is_some())).collect();
     assert_eq!(outcomes, [("failed", true), ("ended", true), ("not_started", false)]);
     for (span, given) in taken.iter().zip(given) {
@@ -92,8 +92,8 @@ fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() 
 #[test]
 fn a_follow_up_continues_the_trace_of_its_attempt() {
     use pando_protocol::keyed::{Effects, FollowUp};
-    let kept = Kept::default();
-    let (mut handling, mut hands) = (Handling::new(kept.traces(0.0)), [hand(1, GIVEN)]);
+    let sink = RecordingSink::default();
+    let (mut handling, mut hands) = (Handling::new(sink.traces(0.0)), [hand(1, GIVEN)]);
     handling.hand(&mut hands);
     let mut effects = Box::<Effects>::default();
     effects.follow_ups.push(FollowUp::new("/t/next".parse().unwrap(), NewMessage::of("x")));
@@ -119,13 +119,13 @@ fn hand(number: u64, header: &str) -> Hand {
 
 #[test]
 fn nothing_is_traced_that_nobody_asked_for_and_no_message_is_refused_for_its_trace() {
-    let kept = Kept::default();
+    let sink = RecordingSink::default();
     let all_but = |share, headers: &[(&str, &str)]| {
         let mut write = send(headers);
-        let traces = kept.traces(share);
+        let traces = sink.traces(share);
         let sending = traces.send(&mut write);
         traces.sent(sending, &Err(Rejection::Unknown));
-        (write, kept.taken().len())
+        (write, sink.taken().len())
     };
     assert_eq!(all_but(1.0, &[]).1, 1);
     assert_eq!(all_but(1.0, &[(TRACEPARENT, "nonsense")]).1, 1, "it begins a trace of its own");

@@ -207,7 +207,7 @@ async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_sam
         log: node.log.clone(),
         snapshots: node.snapshots.clone(),
         limits,
-        kept: watch::channel(OnDisk::default()).0,
+        on_disk: watch::channel(OnDisk::default()).0,
     };
     let retaining = tokio::spawn(retention.run(node.raft.clone()));
     let write_much = async {

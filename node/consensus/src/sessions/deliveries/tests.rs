@@ -8,21 +8,21 @@ use pando_protocol::spec::{
 };
 use pando_supervision::{Command, RULES};
 
-use super::super::fixture::{Plane, node, simulated};
+use super::super::fixture::{FakeControlPlane, node, simulated};
 use super::*;
 
-async fn write(plane: &Plane, sequence: u64, change: Change) {
+async fn write(plane: &FakeControlPlane, sequence: u64, change: Change) {
     let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
     plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
 }
 
-async fn send(plane: &Plane, sequence: u64) {
+async fn send(plane: &FakeControlPlane, sequence: u64) {
     let messages = vec![NewMessage::of("x")];
     write(plane, sequence, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
 }
 
 /// Grants a session, and starts a worker under it that is ready for messages.
-async fn with_worker(plane: &Plane) -> SessionId {
+async fn with_worker(plane: &FakeControlPlane) -> SessionId {
     plane.control.propose(Command::RaiseRules(RULES)).await.unwrap().unwrap();
     let session = plane.grant(1).await;
     let mut spec = ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: vec![] });
@@ -52,7 +52,7 @@ async fn with_worker(plane: &Plane) -> SessionId {
 #[test]
 fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
         for sequence in 2..=4 {
             send(&plane, sequence).await;
@@ -86,7 +86,7 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
 #[test]
 fn a_full_window_holds_messages_back_until_one_is_settled() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
         let messages = vec![NewMessage::of(vec![0; 300_000]); 5];
         write(&plane, 2, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
@@ -118,7 +118,7 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
 #[test]
 fn a_runner_that_knows_the_rules_gets_their_version_once_before_its_messages() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
         let knows = Command::NodeKnows { node: node(), session, rules: RULES, enforces: None };
         plane.control.propose(knows).await.unwrap().unwrap();

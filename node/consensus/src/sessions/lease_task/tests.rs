@@ -3,14 +3,14 @@ use std::sync::atomic::Ordering;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::SessionRequest;
 
-use super::super::fixture::{LEASE, Plane, node, request, simulated};
+use super::super::fixture::{FakeControlPlane, LEASE, node, request, simulated};
 use super::super::leases::MARGIN;
 use super::*;
 
 const BEAT: Duration = Duration::from_millis(200);
 
 /// Sends beats for this long, and returns the answers.
-async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
+async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {
         plane.lease_task.beat((node(), session), number, Duration::ZERO, answer.clone());
@@ -26,7 +26,7 @@ async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWo
 #[test]
 fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margin() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
         plane.lease_task.granted((node(), session)).await;
         let answers = beat(&plane, session, LEASE * 3).await;
@@ -41,9 +41,9 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
 
 #[test]
 fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_answered_without_a_proof() {
-    for (nodes, urgency) in [(MANY_NODES - 1, Urgency::Regular), (MANY_NODES, Urgency::Prompt)] {
+    for (nodes, proof_kind) in [(MANY_NODES - 1, Proof::NextHeartbeat), (MANY_NODES, Proof::ImmediateHeartbeat)] {
         simulated(async {
-            let plane = Plane::start();
+            let plane = FakeControlPlane::start();
             for number in 2..=nodes {
                 let node = format!("n{number}").parse().unwrap();
                 let address = format!("n{number}:1");
@@ -53,7 +53,7 @@ fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_ans
             let session = plane.grant(1).await;
             plane.lease_task.granted((node(), session)).await;
             assert_eq!(beat(&plane, session, BEAT).await, [LeaderWord::Answer { session, number: 0 }]);
-            assert_eq!(*plane.proofs.lock().unwrap(), [urgency]);
+            assert_eq!(*plane.proofs.lock().unwrap(), [proof_kind]);
             plane.proves.store(false, Ordering::Relaxed);
             assert_eq!(beat(&plane, session, BEAT * 3).await, []);
         });
@@ -63,7 +63,7 @@ fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_ans
 #[test]
 fn a_session_whose_grant_was_never_reported_ends_like_any_other() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         tokio::time::sleep(BEAT).await;
         let session = plane.grant(1).await;
         tokio::time::sleep(LEASE).await;
@@ -76,7 +76,7 @@ fn a_session_whose_grant_was_never_reported_ends_like_any_other() {
 #[test]
 fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         plane.proves.store(false, Ordering::Relaxed);
         assert_eq!(beat(&plane, SessionId(77), BEAT * 3).await, [], "it may have been granted by a later leader");
         plane.proves.store(true, Ordering::Relaxed);
@@ -88,7 +88,7 @@ fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
 #[test]
 fn the_age_of_a_lease_is_known_until_its_session_ends() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
         plane.lease_task.granted((node(), session)).await;
         _ = beat(&plane, session, LEASE).await;
@@ -103,7 +103,7 @@ fn the_age_of_a_lease_is_known_until_its_session_ends() {
 #[test]
 fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_again_at_a_measured_pace() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
         plane.commits.store(false, Ordering::Relaxed);
         tokio::time::sleep(LEASE + MARGIN + BEAT * 2).await;
@@ -119,7 +119,7 @@ fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_ag
 #[test]
 fn a_new_leadership_gives_every_session_a_full_lease() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
         tokio::time::sleep(LEASE).await;
         plane.lead_again();
@@ -133,7 +133,7 @@ fn a_new_leadership_gives_every_session_a_full_lease() {
 #[test]
 fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
         plane.set_quorum(false);
         tokio::time::sleep(LEASE * 10).await;

@@ -8,7 +8,7 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, ChildSpec, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec, Work,
 };
 
-use super::super::fixture::{Plane, node, request, simulated};
+use super::super::fixture::{FakeControlPlane, node, request, simulated};
 use super::*;
 
 struct Runner {
@@ -19,7 +19,7 @@ struct Runner {
 
 impl Runner {
     /// A runner with a session, on whose node one child was placed.
-    async fn start(plane: &Plane) -> (Self, Desired) {
+    async fn start(plane: &FakeControlPlane) -> (Self, Desired) {
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, from_leader) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
@@ -77,7 +77,7 @@ fn exited(desired: &Desired) -> Observation {
 #[test]
 fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         runner.observe(1, exited(&first)).await;
         let LeaderWord::Desired(next) = runner.receive().await else { panic!("not told what to run next") };
@@ -89,7 +89,7 @@ fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
 #[test]
 fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         plane.panics_on_exit.store(true, Ordering::Relaxed);
         runner.observe(1, exited(&first)).await;
@@ -104,7 +104,7 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
 #[test]
 fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_when_it_has_one_again() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         plane.proves.store(false, Ordering::Relaxed);
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, mut from_leader) = mpsc::channel(64);
@@ -134,7 +134,7 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
 #[test]
 fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, _hear) = mpsc::channel(64);
         drop(tokio::spawn(serve_session(
@@ -149,14 +149,14 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(plane.rounds_of_grants(), [Some(1)], "which the proposer of the second leadership refuses");
+        assert_eq!(plane.epochs_of_grants(), [Some(1)], "which the proposer of the second leadership refuses");
     });
 }
 
 #[test]
 fn a_message_about_another_session_gets_the_desired_state_of_that_session() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let second = plane.grant(2).await;
         let holds = |session| RunnerWord::Holds { session, hand: 0, window: None };
@@ -170,7 +170,7 @@ fn a_message_about_another_session_gets_the_desired_state_of_that_session() {
 #[test]
 fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let path = first.run[0].path.clone();
         let incarnation = first.run[0].incarnation;
@@ -210,7 +210,7 @@ fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
 #[test]
 fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (mut runner, _) = Runner::start(&plane).await;
         let permit = plane.control.mail.reserve_for_settlements(u64::MAX).await;
         runner.observe(1, Observation::Settled(Vec::new())).await;
@@ -228,7 +228,7 @@ fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
 fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_once_it_is_silent() {
     const BEAT: Duration = Duration::from_millis(200);
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let (first, _) = Runner::start(&plane).await;
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, mut from_leader) = mpsc::channel(64);
@@ -271,7 +271,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
 #[test]
 fn a_lease_that_a_stalled_leader_has_extended_is_not_taken_for_a_second_process() {
     simulated(async {
-        let plane = Plane::start();
+        let plane = FakeControlPlane::start();
         let _dead = Runner::start(&plane).await;
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, mut from_leader) = mpsc::channel(64);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use pando_node_host::disk::{Disk, DiskOperation};
-use pando_node_host::played::{self, Surroundings, Work};
+use pando_node_host::simulated::{self, Simulator, Work};
 use raft_log::Callback;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -46,8 +46,8 @@ impl StorageThread {
         let files = Arc::new(Mutex::new(files));
         let shared = files.clone();
         let mut thread = None;
-        match played::surroundings() {
-            Some(played) => drop(tokio::spawn(simulate(played, shared, queue))),
+        match simulated::simulator() {
+            Some(simulator) => drop(tokio::spawn(simulate(simulator, shared, queue))),
             None => {
                 let builder = std::thread::Builder::new().name("pando-storage".into());
                 thread = Some(builder.spawn(move || work(&shared, queue))?);
@@ -138,11 +138,11 @@ fn work(files: &Mutex<LogFiles>, mut queue: UnboundedReceiver<StorageJob>) {
 
 /// Replaces the thread in a simulation. A change reaches the files only when its simulated sync ends, so a crash loses
 /// all unsynced changes.
-async fn simulate(played: &dyn Surroundings, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
+async fn simulate(simulator: &dyn Simulator, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
     let mut jobs = Vec::new();
     while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
         let writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));
-        played.wait(if writes { Work::Write } else { Work::Read }).await;
+        simulator.wait(if writes { Work::Write } else { Work::Read }).await;
         for job in jobs.drain(..) {
             match job {
                 StorageJob::Do(step) => step(&mut lock(&files)),

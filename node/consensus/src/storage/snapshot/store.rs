@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pando_node_host::disk::folder;
-use pando_node_host::threads::DropAside;
+use pando_node_host::threads::DropOnDiskThread;
 use pando_supervision::Cluster;
 use pando_supervision::parts::parts;
 
@@ -81,7 +81,7 @@ impl SnapshotStore {
 
     /// Begins to receive a snapshot from another node.
     pub fn receive(&self) -> Result<SnapshotReceiver, StorageError> {
-        Ok(SnapshotReceiver { unfinished: DropAside::new(self.unfinished()?), received: 0 })
+        Ok(SnapshotReceiver { unfinished: DropOnDiskThread::new(self.unfinished()?), received: 0 })
     }
 
     /// Makes `snapshot` the current one and syncs that change, unless the current one is as new or newer. This does not
@@ -122,7 +122,7 @@ impl SnapshotStore {
 /// Receives the pieces of a snapshot from another node, in order. Dropping it early removes the temporary file.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
-    unfinished: DropAside<Unfinished>,
+    unfinished: DropOnDiskThread<Unfinished>,
     received: u64,
 }
 
@@ -185,7 +185,9 @@ impl Unfinished {
         let unadopted = Mutex::new(Some(path.clone()));
         let adopted = path.with_file_name(CURRENT);
         self.is_handed_over = true;
-        Ok(Snapshot { content: Arc::new(DropAside::new(SnapshotContent { header, bytes, file, unadopted, adopted })) })
+        Ok(Snapshot {
+            content: Arc::new(DropOnDiskThread::new(SnapshotContent { header, bytes, file, unadopted, adopted })),
+        })
     }
 }
 
@@ -239,7 +241,7 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
         unadopted: Mutex::new(None),
         adopted: path.to_owned(),
     };
-    let snapshot = Snapshot { content: Arc::new(DropAside::new(content)) };
+    let snapshot = Snapshot { content: Arc::new(DropOnDiskThread::new(content)) };
     let header = read_header(snapshot.reader()).map_err(|error| snapshot.refused(error))?;
     Ok(Some(snapshot.with_header(header)))
 }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use axum::body::{Body, HttpBody};
 use futures_util::{StreamExt, stream};
 use pando_node_api::REQUEST_LIMIT;
-use pando_node_host::threads::{DiskThreads, DropAside};
+use pando_node_host::threads::{DiskThreads, DropOnDiskThread};
 use pando_node_runner::files::SparingWriter;
 use pando_protocol::backup::BackupSummary;
 use pando_protocol::backup::file::BackupEncoder;
@@ -66,7 +66,7 @@ async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
     let (_waiting, file) = (request.may_linger()?, receive(&request, body).await?);
     let unusable = |error| malformed(format!("cannot use the body: {error}"));
     let mut backup = DiskThreads::Read
-        .run(|| VerifiedBackup::read(file.into_inner()).map(DropAside::new))
+        .run(|| VerifiedBackup::read(file.into_inner()).map(DropOnDiskThread::new))
         .await
         .map_err(unusable)?;
     loop {
@@ -81,7 +81,7 @@ async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
 }
 
 /// Writes the body to the disk, because a backup must be verified to its end before any of it is used.
-async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropAside<File>> {
+async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropOnDiskThread<File>> {
     let no_room = |error| Rejection::NotRestored(format!("{} cannot store it: {error}", request.api.own));
     let stalled = |_| ProblemKind::SlowRequest.because(format!("no part of the body arrived for {REQUEST_LIMIT:?}"));
     let mut file = request.api.files.scratch_file().await.map_err(no_room)?;

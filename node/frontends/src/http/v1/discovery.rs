@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use pando_node_api::{Caller, mismatch};
-use pando_node_host::threads::stand_aside;
+use pando_node_host::threads::block_in_place;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::input;
 use pando_protocol::message::{Found, Freshness, Query};
@@ -106,7 +106,7 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
         group.label("incarnation", row.incarnation?.to_string());
         Some(group)
     };
-    stand_aside(|| request.json(&LazyList(rows.iter().filter(|row| row.pid.is_some()).filter_map(target))))
+    block_in_place(|| request.json(&LazyList(rows.iter().filter(|row| row.pid.is_some()).filter_map(target))))
 }
 
 async fn named_ports(request: &ApiRequest, path: Option<Path>, name: &str) -> ApiResult<BTreeMap<Incarnation, u16>> {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use axum::http::header::LINK;
 use axum::response::{IntoResponse, Response};
-use pando_node_host::threads::stand_aside;
+use pando_node_host::threads::block_in_place;
 use pando_protocol::message::ViewAge;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -58,7 +58,7 @@ impl ApiRequest {
             let end = rows.len().min(start + params.limit()? as usize);
             Ok(self.linked(self.show(&&rows[start..end], view)?, (end < rows.len()).then(|| key(&rows[end - 1]))))
         };
-        if is_long { stand_aside(cut) } else { cut() }
+        if is_long { block_in_place(cut) } else { cut() }
     }
 
     /// Adds the link to the page after this position, which must be fit for a query. Only a key needs escaping.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use pando_node_api::{LARGE, mismatch};
-use pando_node_host::threads::stand_aside;
+use pando_node_host::threads::block_in_place;
 use pando_protocol::ids::NodeName;
 use pando_protocol::json::SentJson;
 use pando_protocol::mail::{
@@ -130,7 +130,7 @@ async fn send_batch(request: ApiRequest, body: Body) -> ApiResult {
         }
         labelled(&request, from_json::<Vec<NewMessageJson>>(&text)?.into_iter().map(NewMessageJson::decode))
     };
-    let messages = if text.len() > LARGE { stand_aside(parse) } else { parse() }?;
+    let messages = if text.len() > LARGE { block_in_place(parse) } else { parse() }?;
     outcome(&SentJson::new(request.path()?, None, &submit(&request, messages).await?))
 }
 

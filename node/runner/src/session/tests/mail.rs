@@ -237,7 +237,7 @@ fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_g
         world.answers = false;
         world.pass(BEAT * 6).await;
         assert_eq!(at_follower(world), BTreeSet::from([2]), "the exit");
-        let connected = Heard::Message("n8".parse().unwrap(), LeaderWord::Answer { session: FIRST, number: 1 });
+        let connected = VoterEvent::Message("n8".parse().unwrap(), LeaderWord::Answer { session: FIRST, number: 1 });
         world.from_voters.send(connected).await.unwrap();
         world.pass(BEAT / 4).await;
         assert_eq!(at_follower(world), BTreeSet::from([1, 2]), "the next leader is told all at its first word");
@@ -278,7 +278,7 @@ fn a_late_confirmation_from_a_former_leader_does_not_make_it_the_leader_again() 
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let answer = LeaderWord::Answer { session: FIRST, number: 1 };
-        world.from_voters.send(Heard::Message("n8".parse().unwrap(), answer)).await.unwrap();
+        world.from_voters.send(VoterEvent::Message("n8".parse().unwrap(), answer)).await.unwrap();
         world.applied(FIRST, 0).await;
         world.pass(BEAT / 100).await;
         at_follower(world);

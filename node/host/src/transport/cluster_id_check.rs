@@ -1,7 +1,7 @@
 //! Knows which cluster this node belongs to, and checks whether another node belongs to the same one.
 //!
 //! Certificates prove only the name of a cluster. Two clusters can share a name, so nodes also compare a random id.
-//! Each node describes itself in a [`Card`], which `id_exchange` sends to the peer. See `docs/design.md#cluster-ids`.
+//! Each node describes itself in a [`Handshake`], which `id_exchange` sends to the peer. See `docs/design.md#cluster-ids`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,7 @@ const FOREIGN_NODE_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The description of its cluster that a node sends to another node when they connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub struct Handshake {
     /// The id of the node's cluster. It is `None` if the node has not joined a cluster yet, or if its cluster uses
     /// older rules.
     pub cluster: Option<ClusterId>,
@@ -36,11 +36,11 @@ pub struct Card {
 /// Checks the cluster ids of peers. It holds this node's own handshake, and what it has learned from the handshakes of
 /// others. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Affiliation(Arc<Shared>);
+pub struct ClusterIdCheck(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    handshake: watch::Sender<Card>,
+    handshake: watch::Sender<Handshake>,
     /// Why this node must stop, once that is so.
     superseded: watch::Sender<Option<String>>,
     others: Mutex<Others>,
@@ -79,19 +79,19 @@ enum Verdict {
     Superseded,
 }
 
-impl Affiliation {
+impl ClusterIdCheck {
     /// The id of this node's cluster.
     pub fn id(&self) -> Option<ClusterId> {
         self.0.handshake.borrow().cluster
     }
 
     /// Subscribes to this node's handshake.
-    pub fn watch(&self) -> watch::Receiver<Card> {
+    pub fn watch(&self) -> watch::Receiver<Handshake> {
         self.0.handshake.subscribe()
     }
 
     /// Changes this node's handshake.
-    pub fn update(&self, change: impl FnOnce(&mut Card)) {
+    pub fn update(&self, change: impl FnOnce(&mut Handshake)) {
         self.0.handshake.send_if_modified(|handshake| {
             let before = handshake.clone();
             change(handshake);
@@ -152,7 +152,7 @@ impl Affiliation {
 
     /// Checks the handshake of another node. If that node belongs to another cluster, the error says so and gives
     /// advice.
-    pub(super) fn check_peer(&self, ends: &ConnectionEnds, theirs: &Card) -> Result<(), String> {
+    pub(super) fn check_peer(&self, ends: &ConnectionEnds, theirs: &Handshake) -> Result<(), String> {
         let ours = self.0.handshake.borrow().clone();
         let ConnectionEnds { own, peer, .. } = ends;
         let our_id = describe_id(ours.cluster);
@@ -203,7 +203,7 @@ impl Affiliation {
 }
 
 /// Decides whether two nodes belong to the same cluster. The decision uses neither clocks nor the length of a log.
-fn compare(ends: &ConnectionEnds, ours: &Card, theirs: &Card) -> Verdict {
+fn compare(ends: &ConnectionEnds, ours: &Handshake, theirs: &Handshake) -> Verdict {
     let share_a_member = ours.members.iter().any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
     let know_other_members = !share_a_member && !ours.members.is_empty() && !theirs.members.is_empty();
     match (ours.cluster, theirs.cluster) {
@@ -222,7 +222,7 @@ fn compare(ends: &ConnectionEnds, ours: &Card, theirs: &Card) -> Verdict {
 
 /// A cluster that a wiped voter has founded does not list the other voters of the first cluster, so this is never true
 /// for them. A voter that is left over from a replaced cluster has no leader, so it cannot stop the new cluster.
-fn is_superseded(ConnectionEnds { own, peer, .. }: &ConnectionEnds, ours: &Card, theirs: &Card) -> bool {
+fn is_superseded(ConnectionEnds { own, peer, .. }: &ConnectionEnds, ours: &Handshake, theirs: &Handshake) -> bool {
     let we_list = |node: &NodeName| ours.members.iter().any(|member| member.name == *node);
     let is_our_place = |member: &Member| member.name == *own && Some(&member.address) == ours.address.as_ref();
     theirs.is_confirmed && theirs.members.iter().any(is_our_place) && we_list(own) && !we_list(peer)
@@ -240,7 +240,7 @@ mod tests {
     const NEW: [(&str, u64); 3] = [("n1", 11), ("n2", 12), ("n3", 13)];
 
     /// A node and its handshake. Every node advertises `NAME:1`.
-    fn node(name: &str, id: Option<u64>, members: &[(&str, u64)], is_confirmed: bool) -> (NodeName, Card) {
+    fn node(name: &str, id: Option<u64>, members: &[(&str, u64)], is_confirmed: bool) -> (NodeName, Handshake) {
         let member = |(name, raft_id): &(&str, u64)| Member {
             name: name.parse().unwrap(),
             raft_id: *raft_id,
@@ -249,11 +249,11 @@ mod tests {
         };
         let members = members.iter().map(member).collect();
         let address = Some(format!("{name}:1"));
-        (name.parse().unwrap(), Card { cluster: id.map(ClusterId), address, members, is_confirmed })
+        (name.parse().unwrap(), Handshake { cluster: id.map(ClusterId), address, members, is_confirmed })
     }
 
     /// The verdicts of the node that dials and of the node that accepts.
-    fn verdicts(dials: &(NodeName, Card), accepts: &(NodeName, Card)) -> [Verdict; 2] {
+    fn verdicts(dials: &(NodeName, Handshake), accepts: &(NodeName, Handshake)) -> [Verdict; 2] {
         [(dials, accepts, true), (accepts, dials, false)].map(|((own, ours), (peer, theirs), has_dialled)| {
             compare(&ConnectionEnds { own: own.clone(), peer: peer.clone(), has_dialled }, ours, theirs)
         })

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Simulated threads and a simulated network.
-pub trait Surroundings: Sync {
+pub trait Simulator: Sync {
     /// Waits for as long as another thread would need for a step. The caller then does the step itself.
     fn wait(&self, work: Work) -> BoxFuture<'static, ()>;
 
@@ -24,7 +24,7 @@ pub trait Surroundings: Sync {
     fn listen(&self) -> Connections;
 
     /// Makes a TCP connection to another node.
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn PlayedStream>>>;
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
 }
 
 /// What a step on another thread does.
@@ -37,21 +37,21 @@ pub enum Work {
 }
 
 /// A simulated TCP connection.
-pub trait PlayedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait SimulatedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> PlayedStream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> SimulatedStream for T {}
 
 /// The connections that arrive at a simulated port, each with the address of its peer.
-pub type Connections = UnboundedReceiver<(Box<dyn PlayedStream>, SocketAddr)>;
+pub type Connections = UnboundedReceiver<(Box<dyn SimulatedStream>, SocketAddr)>;
 
-static SURROUNDINGS: OnceLock<&'static dyn Surroundings> = OnceLock::new();
+static SIMULATOR: OnceLock<&'static dyn Simulator> = OnceLock::new();
 
 /// Makes all nodes of this process use this simulator. Only the first call counts.
-pub fn install(surroundings: &'static dyn Surroundings) {
-    _ = SURROUNDINGS.set(surroundings);
+pub fn install(simulator: &'static dyn Simulator) {
+    _ = SIMULATOR.set(simulator);
 }
 
 /// The installed simulator, or `None` in a real node.
-pub fn surroundings() -> Option<&'static dyn Surroundings> {
-    SURROUNDINGS.get().copied()
+pub fn simulator() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get().copied()
 }
