@@ -182,7 +182,7 @@ fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused(
     let mut new = restored(&old.sim.cluster);
     change(&mut new, send(1)).unwrap();
     let mailbox = new.sim.cluster.mailbox(&at()).unwrap();
-    assert_eq!((mailbox.waiting(), mailbox.ledger.charged, mailbox.ledger.node_losses), (10, 0, 0));
+    assert_eq!((mailbox.waiting(), mailbox.counters.charged, mailbox.counters.node_losses), (10, 0, 0));
     assert!(mailbox.named > 1_000_000_000_000);
 }
 

@@ -11,7 +11,7 @@ use pando_simulation::rules::specs::{path, permanent, tree};
 use pando_simulation::rules::world::World;
 use pando_supervision::cluster::{Body, DownReason, Hold, Member, Node, Process, ProcessPhase, Reservation, Run};
 use pando_supervision::mail::Mailbox;
-use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::{Cluster, Command, Done, EventKind, RULES, Stamp, apply};
 
 fn member<'a>(cluster: &'a mut Cluster, at: &str) -> &'a mut Member {
@@ -58,13 +58,13 @@ const DAMAGES: &[Damage] = &[
     ("incarnations are given once", |cluster| run(cluster).incarnation.0 = 1),
     ("incarnations of a path grow", |cluster| run(cluster).incarnation.0 = 0),
     ("a run keeps its place", |cluster| run(cluster).node = "n9".parse().expect("a name")),
-    ("updates and gates lose nothing", |cluster| run(cluster).gate = GateStage::Waiting),
+    ("updates and gates lose nothing", |cluster| run(cluster).dependency_stage = DependencyStage::Waiting),
     ("what an operator stopped does not run", |cluster| member(cluster, "/t/p/0").hold = Hold::Quarantined),
     ("nothing waits for its turn", |cluster| {
         process(cluster, "/t/p/2").phase = ProcessPhase::Down(DownReason::Supervisor);
     }),
     ("what is kept is bounded", |cluster| cluster.head.reply_bytes += 1),
-    ("messages are conserved", |cluster| mailbox(cluster).ledger.purged += 1),
+    ("messages are conserved", |cluster| mailbox(cluster).counters.purged += 1),
     ("each message stands where its state says", |cluster| mailbox(cluster).queues = Default::default()),
     ("a mailbox knows what it weighs", |cluster| mailbox(cluster).bytes += 1),
 ];
@@ -99,7 +99,7 @@ fn a_timer_that_panics_takes_no_command_and_no_other_timer_with_it() {
     assert_eq!(cluster.timers.len(), 2);
     // The session does not count these slots, so releasing them overflows.
     let (node, known) = cluster.nodes.get_min().cloned().expect("one node");
-    process(&mut cluster, "/t/a").place =
+    process(&mut cluster, "/t/a").reservation =
         Some(Reservation { node, session: known.current.expect("it is up"), slots: 99 });
     let mut other = cluster.clone();
     let stamp = Stamp { at: cluster.head.now + Duration::from_secs(60), wall: 1 };
@@ -112,7 +112,7 @@ fn a_timer_that_panics_takes_no_command_and_no_other_timer_with_it() {
     assert_eq!(apply(&mut cluster.clone(), stamp, Command::Tick).events, [], "it is not due again");
     assert!(apply(&mut other, stamp, Command::RaiseRules(2)) == applied && other == cluster, "all voters agree");
 
-    process(&mut cluster, "/t/a").place = None;
+    process(&mut cluster, "/t/a").reservation = None;
     let restart = world.sim.write(77, Change::Restart(path("/t/a")));
     assert!(apply(&mut cluster, stamp, Command::Write(restart)).outcome.is_ok());
     assert!(cluster.run(&path("/t/a")).is_some());

@@ -58,7 +58,7 @@ fn a_child_that_never_becomes_ready_does_not_hold_up_a_healthy_one() {
     let is_gated_soon = |world: &mut World, child| {
         world.sim.now += ms(500);
         world.command(Command::Tick);
-        world.run(child).unwrap().is_gated()
+        world.run(child).unwrap().awaits_dependency()
     };
     world.exit("/t/broken", ExitHow::Unready(ms(10_000)), None);
     assert!(!is_gated_soon(&mut world, "/t/broken"));

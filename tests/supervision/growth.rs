@@ -14,13 +14,13 @@ use pando_simulation::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, runni
 use pando_simulation::rules::specs::{path, permanent, process, tree, written};
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::probes::looks;
+use pando_supervision::probes::visits;
 use pando_supervision::{Command, EndProof, RULES};
 
 fn work_of(deed: impl FnOnce()) -> u64 {
-    let before = looks();
+    let before = visits();
     deed();
-    looks() - before
+    visits() - before
 }
 
 fn assert_tenfold_size_costs_at_most(factor: u64, cases: &[Case]) {

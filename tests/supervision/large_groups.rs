@@ -11,7 +11,7 @@ use pando_protocol::spec::{ChildSpec, Strategy};
 use pando_simulation::rules::specs::{nested, path, permanent, process, tree};
 use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Cluster;
-use pando_supervision::probes::looks;
+use pando_supervision::probes::visits;
 use pando_supervision::{Command, Stamp, apply, report};
 
 /// A group of so many on n1, which is drained, and n2 with no room for all of it.
@@ -54,9 +54,9 @@ fn step(cluster: &mut Cluster, command: Command) {
 }
 
 fn looks_of(work: impl FnOnce()) -> u64 {
-    let before = looks();
+    let before = visits();
     work();
-    looks() - before
+    visits() - before
 }
 
 /// The work of a change that may have made room, and that of the rows of the tree.

@@ -11,7 +11,7 @@ use pando_simulation::mail::sim::{Wanted, at};
 use pando_simulation::mail::story::Story;
 use pando_simulation::rules::specs::{budget, ms, path};
 use pando_supervision::mail::{Payer, deliveries};
-use pando_supervision::probes::looks;
+use pando_supervision::probes::visits;
 use pando_supervision::{EventKind, report};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -245,7 +245,7 @@ fn failed_charges_and_leaves_the_worker_running_and_rejected_sets_aside_at_once(
     assert_eq!(story.dead(), [1, 2]);
     assert_eq!((story.mailbox().dead[&1].kind, story.charged(1)), (DeathKind::Rejected, 0));
     assert_eq!((story.mailbox().dead[&2].kind, story.charged(2)), (DeathKind::Attempts, 1));
-    assert_eq!((story.mailbox().ledger.unpaid, story.mailbox().ledger.charged), (1, 1));
+    assert_eq!((story.mailbox().counters.unpaid, story.mailbox().counters.charged), (1, 1));
     assert_eq!(story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation, run);
 }
 
@@ -280,9 +280,9 @@ fn looks_beside(suspects: usize) -> u64 {
     story.crash(0, &holds);
     story.until_ready(0);
     assert!(story.row().suspects as usize >= holds.len() / 2, "{:?}", story.row());
-    let before = looks();
+    let before = visits();
     story.send(1);
-    looks() - before
+    visits() - before
 }
 
 #[test]

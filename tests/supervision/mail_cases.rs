@@ -51,14 +51,15 @@ fn wide_poison_run(max_attempts: u32) -> MailSim {
 
 fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
     let mailbox = sim.mailbox().expect("it is there");
-    let ledger = &mailbox.ledger;
+    let ledger = &mailbox.counters;
     assert_eq!((ledger.enqueued, ledger.done, mailbox.dead.len(), ledger.purged), (10_000, 9_990, 10, 0));
     assert_eq!(ledger.charged, u64::from(10 * max_attempts));
     for letter in mailbox.dead.values() {
         assert_eq!(letter.content.payload, Kind::Poison.payload());
-        assert_eq!((letter.kind, letter.trouble.charged), (DeathKind::Attempts, max_attempts));
-        let crashed = letter.trouble.attempts.iter().filter(|attempt| attempt.how == AttemptEnd::Crashed).count();
-        assert_eq!(crashed, max_attempts as usize, "{:?}", letter.trouble.attempts);
+        assert_eq!((letter.kind, letter.failure_record.charged), (DeathKind::Attempts, max_attempts));
+        let crashed =
+            letter.failure_record.attempts.iter().filter(|attempt| attempt.how == AttemptEnd::Crashed).count();
+        assert_eq!(crashed, max_attempts as usize, "{:?}", letter.failure_record.attempts);
     }
     assert_eq!(sim.books.open(), 0);
 }
@@ -139,9 +140,9 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
     story.advance(ms(10));
     story.change(Change::Pause(at())).expect("it is paused");
     story.say(1, Word::Returned);
-    let handed = story.mailbox().ledger.delivered;
+    let handed = story.mailbox().counters.delivered;
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(3));
-    assert_eq!((story.dead(), story.charged(1), story.mailbox().ledger.delivered), (vec![1], 4, handed));
+    assert_eq!((story.dead(), story.charged(1), story.mailbox().counters.delivered), (vec![1], 4, handed));
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(10));
     story.change(Change::Resume(at())).expect("it is resumed");
     assert_eq!(story.dead(), [1]);

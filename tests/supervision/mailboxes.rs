@@ -467,7 +467,7 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
         (kept.len(), &kept[..4]),
         (20, &["failure 1: ", "failure 2: ", "failure 3: ", "failure 84:"].map(String::from)[..])
     );
-    assert_eq!(story.mailbox().messages[1].trouble.as_ref().map(|trouble| trouble.left_out), Some(80));
+    assert_eq!(story.mailbox().messages[1].failure_record.as_ref().map(|trouble| trouble.left_out), Some(80));
     assert!(story.row().bytes < 30_000, "what is kept in a full mailbox is short: {}", story.row().bytes);
     story.say(1, Word::Rejected { error: "no".into() });
     for _ in 0..10 {

@@ -6,7 +6,7 @@ use pando_protocol::spec::Strategy;
 use pando_simulation::rules::specs::{process, tree};
 use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Cluster;
-use pando_supervision::probes::looks;
+use pando_supervision::probes::visits;
 use pando_supervision::{Command, EndProof, Stamp, apply};
 
 /// A tree of so many under one supervisor.
@@ -46,9 +46,9 @@ fn costs_of_waiting(count: u32) -> Vec<u64> {
     }
     let mut costs = vec![write(&mut world, 1, PLAIN.tree(count))];
     costs.push(write(&mut world, 2, Change::Undrain(name("n00"))));
-    let began = looks();
+    let began = visits();
     world.join("n30", 1, &[]);
-    costs.push(looks() - began);
+    costs.push(visits() - began);
     costs.push(lose(&mut world.sim.cluster, name("n01")));
     costs
 }
@@ -71,9 +71,9 @@ fn lose(cluster: &mut Cluster, node: NodeName) -> u64 {
 
 /// Without the checks of each step, which would take longer than what is measured.
 fn step(cluster: &mut Cluster, command: Command) -> u64 {
-    let began = looks();
+    let began = visits();
     let applied = apply(cluster, Stamp { at: cluster.head.now, wall: 1 }, command);
-    let took = looks() - began;
+    let took = visits() - began;
     assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
     took
 }

@@ -225,7 +225,7 @@ fn a_group_of_sixty_on_a_lost_node_starts_once_the_last_of_it_may() {
         world.join("n2", 100, &[]);
         world.lose("n1");
         world.settle();
-        let (lost, until) = (world.sim.now, world.sim.cluster.head.brake);
+        let (lost, until) = (world.sim.now, world.sim.cluster.head.rate_limited_until);
         assert!(until >= lost + ms(10 * 20), "ten are held back");
         world.advance(until - lost - ms(1));
         assert!(names.iter().all(|name| world.run(&format!("/t/{name}")).is_none()), "{strategy:?}");
@@ -246,7 +246,7 @@ fn a_pool_of_sixty_that_its_group_takes_down_with_a_lost_node_waits_as_long_as_o
         world.join("n2", 100, &[]);
         world.lose("n1");
         world.settle();
-        let (lost, until) = (world.sim.now, world.sim.cluster.head.brake);
+        let (lost, until) = (world.sim.now, world.sim.cluster.head.rate_limited_until);
         world.advance(until - lost - ms(1));
         let is_down = |name: &String| world.run(&format!("/t/pool/{name}")).is_none();
         assert!(names.iter().all(is_down), "{inner:?}: none starts before the last of them may");
@@ -289,7 +289,7 @@ fn losses_one_after_the_other_share_one_queue() {
     let trees = ["t", "u"].map(|tree_name| tree(tree_name, |_| {}, names.iter().map(|name| permanent(name)).collect()));
     world.apply(&trees[0]);
     world.join("n2", 60, &[]);
-    world.sim.cluster.head.brake = Duration::ZERO;
+    world.sim.cluster.head.rate_limited_until = Duration::ZERO;
     world.apply(&trees[1]);
     world.lose("n1");
     world.lose("n2");

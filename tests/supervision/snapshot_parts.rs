@@ -15,8 +15,8 @@ use pando_protocol::spec::{
 };
 use pando_supervision::cluster::{Body, Cluster, HistoryEntry, Member, Node, Session};
 use pando_supervision::mail::{
-    ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, Mailbox, Message, MessageLabel, Pace, Payer,
-    State, StoredReply, Strike, Trouble, Worker, WorkerRun,
+    ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, FailureRecord, Mailbox, Message,
+    MessageLabel, Pace, Payer, State, StoredReply, Strike, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts, parts};
 use pando_supervision::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
@@ -124,7 +124,7 @@ fn node(deliveries: u32) -> Node {
         observed: u64::MAX,
         leaving: false,
         assigned: all.clone(),
-        kept: all,
+        reserved: all,
         used: u32::MAX,
         revision: u64::MAX,
         silent: false,
@@ -147,7 +147,7 @@ fn node(deliveries: u32) -> Node {
     }
 }
 
-fn trouble() -> Trouble {
+fn trouble() -> FailureRecord {
     let attempt = Attempt {
         life: u32::MAX,
         worker: path(0),
@@ -161,7 +161,10 @@ fn trouble() -> Trouble {
         stderr: "e".repeat(ATTEMPT_STDERR),
         payer: Payer::Message,
     };
-    Trouble { attempts: std::iter::repeat_n(Arc::new(attempt), ATTEMPTS_KEPT).collect(), ..Trouble::default() }
+    FailureRecord {
+        attempts: std::iter::repeat_n(Arc::new(attempt), ATTEMPTS_KEPT).collect(),
+        ..FailureRecord::default()
+    }
 }
 
 fn full_mailbox(deliveries: u32) -> Mailbox {
@@ -205,7 +208,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         expires: Some(Duration::ZERO),
     };
     let content = Content::new(vec![0; MAX_PAYLOAD].into(), label, Duration::MAX, u64::MAX);
-    let message = Message { content, trouble: Some(Arc::new(trouble())), state: State::Held(0) };
+    let message = Message { content, failure_record: Some(Arc::new(trouble())), state: State::Held(0) };
     let reply = StoredReply { to: name(), reply: Ok(Some(vec![0; MAX_PAYLOAD].into())) };
     let mut mailbox = Mailbox {
         workers: all().map(|at| (at.clone(), Arc::new(worker(&at)))).collect(),

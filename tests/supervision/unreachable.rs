@@ -200,7 +200,7 @@ fn a_drain_moves_it_once_its_node_is_back() {
     world.change(Change::Drain(node("n1"))).unwrap();
     world.settle();
     assert_eq!((world.row("/t/a").state, world.node_of("/t/a").as_deref()), (State::Unreachable, Some("n1")));
-    assert!(world.sim.cluster.nodes[&node("n2")].sessions.values().all(|session| session.kept.is_empty()));
+    assert!(world.sim.cluster.nodes[&node("n2")].sessions.values().all(|session| session.reserved.is_empty()));
     world.rejoin("n1");
     world.settle();
     assert_eq!((world.node_of("/t/a").as_deref(), world.is_ready("/t/a")), (Some("n2"), true));

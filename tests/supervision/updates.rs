@@ -173,5 +173,5 @@ fn a_mailbox_keeps_its_messages_if_its_pool_becomes_one_worker_and_a_pool_again(
     assert!(story.mailbox().workers.keys().eq([&path("/w/p")]) && story.mailbox().in_flight() > 0);
     story.set(|_| {});
     story.all_done();
-    assert_eq!((story.mailbox().ledger.done, story.mailbox().ledger.charged), (6, 0));
+    assert_eq!((story.mailbox().counters.done, story.mailbox().counters.charged), (6, 0));
 }

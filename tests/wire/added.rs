@@ -16,7 +16,7 @@ use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFail
 use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
 use pando_supervision::mail::{self, EventThrottle, Failures, Mailbox, Worker};
-use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::state::restore::{BackupMoment, RestoreProgress};
 use pando_supervision::state::suspicion::{FatalRun, LossEvidence, LossWatch};
 use serde::Serialize;
@@ -305,8 +305,8 @@ fn of_policies() -> Vec<(String, Vec<u8>)> {
         line(140, |of: TreePolicies| of.update, [(path(), UpdatePolicy::default())].into()),
         line(141, |of: TreePolicies| of.after, [(path(), [path()].into())].into()),
         line(142, |of: TreePolicies| of.when_spent, [(path(), WhenSpent::Hold)].into()),
-        line(143, |of: Run| of.gate, GateStage::Waiting),
-        line(143, |of: Run| of.gate, GateStage::Passed),
+        line(143, |of: Run| of.dependency_stage, DependencyStage::Waiting),
+        line(143, |of: Run| of.dependency_stage, DependencyStage::Passed),
         line(144, |of: Difference| of.at_once, Some(2)),
         line(145, |of: Settled| of.updating, true),
         line(146, |of: Settled| of.stuck, text()),

@@ -228,7 +228,7 @@ fn state_of(cluster: &Cluster, AwaitedReply { of, number, by }: &AwaitedReply) -
 }
 
 fn endings(cluster: &Cluster, of: &Path) -> u64 {
-    let ledger = cluster.mailbox(of).map(|mailbox| &mailbox.ledger);
+    let ledger = cluster.mailbox(of).map(|mailbox| &mailbox.counters);
     ledger.map_or(0, |ledger| ledger.done + ledger.purged + ledger.died.values().sum::<u64>())
 }
 

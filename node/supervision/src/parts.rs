@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::command::Event;
 use crate::mail::{Accusation, Content, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
-use crate::state::deferred::{Cooldown, Departure};
-use crate::state::gates::StartGate;
+use crate::state::deferred::{PlacementRetry, SessionTeardown};
+use crate::state::dependency_waits::DependencyWait;
 use crate::state::index::Index;
 use crate::state::intensity::{Crash, Window};
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
@@ -62,7 +62,7 @@ pub enum Part {
     /// A run that is assigned under a session.
     Assigned(NodeName, SessionId, Path),
     /// A child for which room is kept under a session.
-    RoomKept(NodeName, SessionId, Path),
+    Reserved(NodeName, SessionId, Path),
     /// A message that a worker under a session holds, by the number of the hand.
     Hand(NodeName, SessionId, u64, Delivery),
     /// A worker of a mailbox without what it holds, which its session has.
@@ -76,9 +76,9 @@ pub enum Part {
     /// When the paused queue of waiting children resumes. Only the revised rules pause it.
     QueueResumes(Duration),
     /// A session that ends in steps. Since version 4 of the rules.
-    Departure(Departure),
+    SessionTeardown(SessionTeardown),
     /// The large groups that may not look for room yet. Since version 4 of the rules.
-    Cooldown(Cooldown),
+    PlacementRetry(PlacementRetry),
     /// A token. Since version 5 of the rules.
     Token(TokenHash, Arc<TokenRow>),
     /// A kept spec of a tree, the oldest first. This and the next four exist since version 5 of the rules.
@@ -88,9 +88,9 @@ pub enum Part {
     /// The part of a process in a rolling update.
     Replacement(Path, Replacement),
     /// The gate of a dependency.
-    Gate(Path, StartGate),
+    DependencyWait(Path, DependencyWait),
     /// A child that waits at a gate: the child, the end of its delay, and the dependency.
-    Gated(Path, Duration, Path),
+    Dependent(Path, Duration, Path),
     /// An unfinished restore. All parts after this one belong to its backup. Since version 5 of the rules.
     Restore(RestoreProgress),
     /// A scheduled message of a mailbox, with its number and its due time. Since version 5 of the rules.
@@ -119,7 +119,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         trees,
         spec_history,
         rollouts,
-        gates,
+        dependency_waits,
         spawned,
         tasks,
         members,
@@ -135,7 +135,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         mail,
         mail_timers: _,
         timetable,
-        departures,
+        teardowns,
         index: _,
     } = cluster.clone();
     std::iter::once(Part::Head(head))
@@ -152,16 +152,20 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(spec_history.into_iter().flat_map(|(_, all)| all).map(Part::KeptSpec))
         .chain(rollouts.scopes().clone().into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
         .chain(rollouts.processes().clone().into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
-        .chain(gates.gates().clone().into_iter().map(|(at, gate)| Part::Gate(at, gate)))
+        .chain(dependency_waits.by_dependency().clone().into_iter().map(|(at, wait)| Part::DependencyWait(at, wait)))
         .chain(
-            gates.waiting().clone().into_iter().map(|(child, (not_before, gate))| Part::Gated(child, not_before, gate)),
+            dependency_waits
+                .waiting()
+                .clone()
+                .into_iter()
+                .map(|(child, (not_before, wait))| Part::Dependent(child, not_before, wait)),
         )
         .chain(spawned.of.into_iter().map(|(child, values)| Part::Spawned(child, values)))
         .chain(tasks.of.into_iter().map(|(root, deadline)| Part::Task(root, deadline)))
         .chain(placement.apart().clone().into_iter().map(Part::Apart))
         .chain(placement.paused_until().map(Part::QueueResumes))
-        .chain(departures.into_iter().map(Part::Departure))
-        .chain(placement.retry().cloned().map(Part::Cooldown))
+        .chain(teardowns.into_iter().map(Part::SessionTeardown))
+        .chain(placement.retry().cloned().map(Part::PlacementRetry))
 }
 
 /// The state of these pieces.
@@ -206,9 +210,9 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Timer(at, path) => _ = cluster.timers.insert((at, path)),
             Part::Event(event) => cluster.events.push(event),
             Part::Client(id, record) => {
-                cluster.client_ages.insert((record.heard, id));
+                cluster.client_ages.insert((record.last_seen, id));
                 if !record.replies.is_empty() {
-                    cluster.answered.insert((record.heard, id));
+                    cluster.answered.insert((record.last_seen, id));
                 }
                 cluster.clients.insert(id, record);
             }
@@ -249,7 +253,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Ended(path, entry) => member(&mut cluster, &path)?.history.push(entry),
             Part::Crash(path, crash) => window(member(&mut cluster, &path)?).crashes.push_back(crash),
             Part::Assigned(node, id, path) => _ = session(&mut cluster, &node, id)?.assigned.insert(path),
-            Part::RoomKept(node, id, path) => _ = session(&mut cluster, &node, id)?.kept.insert(path),
+            Part::Reserved(node, id, path) => _ = session(&mut cluster, &node, id)?.reserved.insert(path),
             Part::Hand(node, id, number, held) => _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held),
             Part::Worker(path, name, worker) => _ = mailbox(&mut cluster, &path)?.workers.insert(name, worker),
             Part::Accusation(path, number, accusation) => {
@@ -263,14 +267,14 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             }
             Part::Rollout(scope, rollout) => cluster.rollouts.set_scope(&scope, Some(rollout)),
             Part::Replacement(path, replacement) => cluster.rollouts.set_process(&path, replacement),
-            Part::Gate(at, gate) => _ = cluster.gates.set_gate(&at, Some(gate)),
-            Part::Gated(child, not_before, gate) => cluster.gates.join(child, not_before, gate),
+            Part::DependencyWait(at, wait) => _ = cluster.dependency_waits.set_wait(&at, Some(wait)),
+            Part::Dependent(child, not_before, wait) => cluster.dependency_waits.join(child, not_before, wait),
             Part::Spawned(child, values) => cluster.spawned.insert(child, values),
             Part::Task(root, deadline) => cluster.tasks.set(root, deadline),
             Part::Apart(path) => cluster.placement.note_apart(path),
             Part::QueueResumes(at) => cluster.placement.pause(at),
-            Part::Departure(departure) => cluster.departures.push(departure),
-            Part::Cooldown(cooldown) => cluster.placement.load_retry(cooldown),
+            Part::SessionTeardown(teardown) => cluster.teardowns.push(teardown),
+            Part::PlacementRetry(retry) => cluster.placement.load_retry(retry),
         }
     }
     Ok(cluster)
@@ -349,12 +353,12 @@ fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<>
 
 /// Takes what has parts of its own out of a session.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
-    let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.kept));
+    let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.reserved));
     let deliveries = std::mem::take(&mut session.deliveries);
     let [of_run, of_room, of_hand] = [(); 3].map(|()| node.clone());
     let assigned = assigned.into_iter().map(move |path| Part::Assigned(of_run.clone(), id, path));
     assigned
-        .chain(kept.into_iter().map(move |path| Part::RoomKept(of_room.clone(), id, path)))
+        .chain(kept.into_iter().map(move |path| Part::Reserved(of_room.clone(), id, path)))
         .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
 }
 

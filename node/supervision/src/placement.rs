@@ -2,7 +2,6 @@
 
 pub(crate) mod assignment;
 pub mod balance;
-pub(crate) mod brake;
 pub mod choice;
 pub(crate) mod colocation;
 pub(crate) mod drained;
@@ -10,5 +9,6 @@ pub(crate) mod fit;
 pub(crate) mod gathering;
 mod queue;
 pub(crate) mod reservations;
+pub(crate) mod start_rate_limit;
 mod trials;
 pub(crate) mod waiting;

@@ -3,21 +3,21 @@
 use std::cell::Cell;
 
 thread_local! {
-    static LOOKS: Cell<u64> = const { Cell::new(0) };
+    static VISITS: Cell<u64> = const { Cell::new(0) };
     static SWEPT: Cell<usize> = const { Cell::new(SWEPT_AT_ONCE) };
 }
 
 /// The rules look at a member, a worker, a dead letter or a line of a queue.
 #[inline]
-pub(crate) fn look() {
+pub(crate) fn count_visit() {
     if cfg!(probes) {
-        LOOKS.set(LOOKS.get() + 1);
+        VISITS.set(VISITS.get() + 1);
     }
 }
 
 /// The looks on this thread so far.
-pub fn looks() -> u64 {
-    LOOKS.get()
+pub fn visits() -> u64 {
+    VISITS.get()
 }
 
 /// Messages that one entry of the log sweeps on this thread.

@@ -12,11 +12,11 @@ impl Transition<'_> {
             let ends_legacy_mail = version >= RULES_7 && !self.cluster.follows(RULES_7);
             if ends_legacy_mail {
                 self.mail().close_legacy_cases();
-                self.apply_rulings();
+                self.apply_deferred_charges();
             }
             self.cluster.records().head.rules = version;
             if ends_legacy_mail {
-                self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
+                self.mail().deliver_changed(); // A backup that is being restored is not settled otherwise.
             }
             // Older rules may have left work undone, such as the pools on every node after a restore.
             if version >= RULES_8 {

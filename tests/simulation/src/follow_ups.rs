@@ -24,8 +24,8 @@ pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
         return Ok(());
     }
     // A child that lacks several dependencies may wait for any of them, and a review picks the first.
-    let has_same_waits = cluster.gates.waiting() == reviewed.gates.waiting();
-    if !cluster.gates.waiting().keys().eq(reviewed.gates.waiting().keys()) {
+    let has_same_waits = cluster.dependency_waits.waiting() == reviewed.dependency_waits.waiting();
+    if !cluster.dependency_waits.waiting().keys().eq(reviewed.dependency_waits.waiting().keys()) {
         return Err("a rule forgot its follow-up work: a review of everything ends the wait for a dependency".into());
     }
     let before = decisions(cluster, has_same_waits);
@@ -84,8 +84,8 @@ fn decisions(cluster: &Cluster, with_waits: bool) -> Vec<Part> {
                 *deadline = Duration::ZERO;
             }
             Part::Rollout(_, update) => update.wake = update.wake.map(|_| Duration::ZERO),
-            Part::Gate(..) | Part::Gated(..) if !with_waits => return None,
-            Part::Cooldown(_) => return None,
+            Part::DependencyWait(..) | Part::Dependent(..) if !with_waits => return None,
+            Part::PlacementRetry(_) => return None,
             _ => {}
         }
         Some(part)

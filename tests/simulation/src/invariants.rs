@@ -122,8 +122,8 @@ fn a_session_lists_exactly_the_runs_assigned_under_it(cluster: &Cluster) -> Resu
                 used += run.slots;
                 listed.insert(path.clone());
             }
-            for path in &session.kept {
-                let place = cluster.process(path).and_then(|process| process.place.as_ref());
+            for path in &session.reserved {
+                let place = cluster.process(path).and_then(|process| process.reservation.as_ref());
                 let place = place.ok_or_else(|| format!("{name} keeps room for {path}, which has no place"))?;
                 if place.node != *name || place.session != *id {
                     return Err(format!("{name} {id} keeps room for {path}, whose place is on {}", place.node));
@@ -143,7 +143,7 @@ fn a_session_lists_exactly_the_runs_assigned_under_it(cluster: &Cluster) -> Resu
         if matches!(process.phase, ProcessPhase::Assigned(_)) && !listed.contains(path) {
             return Err(format!("{path} runs and no session lists it"));
         }
-        if process.place.is_some() && !kept.contains(path) {
+        if process.reservation.is_some() && !kept.contains(path) {
             return Err(format!("{path} has a place and no session keeps it"));
         }
     }
@@ -164,7 +164,7 @@ fn no_run_is_assigned_under_a_session_that_is_over(cluster: &Cluster) -> Result<
 fn a_silent_session_holds_only_what_is_kept(cluster: &Cluster) -> Result<(), Broken> {
     for (name, node) in &cluster.nodes {
         for (id, session) in node.sessions.iter().filter(|(_, session)| session.silent) {
-            let is_kept = |path: &Path| cluster.run(path).is_some_and(|run| run.keep);
+            let is_kept = |path: &Path| cluster.run(path).is_some_and(|run| run.survives_disconnect);
             if node.current == Some(*id) || session.assigned.is_empty() || !session.assigned.iter().all(is_kept) {
                 return Err(format!("{name} {id} is silent and holds {:?}", session.assigned));
             }

@@ -13,7 +13,7 @@ use pando_supervision::cluster::{
     Refusal, Reservation, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use pando_supervision::parts::{Part, from_parts};
-use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
+use pando_supervision::state::deferred::{PlacementRetry, SessionTeardown, TeardownKind};
 use pando_supervision::state::intensity::{Crash, Rate, Window};
 use pando_supervision::state::restore::RestoreProgress;
 use pando_supervision::{Event, EventKind, ReportedLeadership};
@@ -45,7 +45,7 @@ pub fn parts() -> Vec<Part> {
         let session = SessionId(3);
         parts.push(Part::Node(name.clone(), Arc::new(node)));
         parts.push(Part::Assigned(name.clone(), session, path(10)));
-        parts.push(Part::RoomKept(name.clone(), session, path(11)));
+        parts.push(Part::Reserved(name.clone(), session, path(11)));
         parts.push(Part::Hand(name, session, 300, held()));
     }
     parts.push(Part::Pending(8, path(10)));
@@ -60,16 +60,21 @@ pub fn parts() -> Vec<Part> {
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
     let web: Path = "/shop/web".parse().unwrap();
     for kind in [
-        DepartureKind::ShuttingDown,
-        DepartureKind::LeaseExpired,
-        DepartureKind::Lost("killed".into()),
-        DepartureKind::Stopped,
-        DepartureKind::NeverBegan,
+        TeardownKind::ShuttingDown,
+        TeardownKind::LeaseExpired,
+        TeardownKind::Lost("killed".into()),
+        TeardownKind::Stopped,
+        TeardownKind::NeverBegan,
     ] {
-        let after = (kind != DepartureKind::ShuttingDown).then(|| web.clone());
-        parts.push(Part::Departure(Departure { node: "n1".parse().unwrap(), session: SessionId(3), kind, after }));
+        let after = (kind != TeardownKind::ShuttingDown).then(|| web.clone());
+        parts.push(Part::SessionTeardown(SessionTeardown {
+            node: "n1".parse().unwrap(),
+            session: SessionId(3),
+            kind,
+            after,
+        }));
     }
-    parts.push(Part::Cooldown(Cooldown {
+    parts.push(Part::PlacementRetry(PlacementRetry {
         until: Duration::from_secs(2),
         waiting: [web].into_iter().collect(),
         drains: true,

@@ -23,7 +23,7 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
                 // A name occurs twice while a voter that lost its data is replaced.
                 *now.members.entry(member.name).or_default() |= member.votes;
             }
-            if *control.published.borrow().cluster.head.standing != now {
+            if *control.published.borrow().cluster.head.leadership != now {
                 // If this node no longer leads, the next leader proposes its own record.
                 _ = control.propose(Command::Stand(now)).await;
             }

@@ -42,7 +42,7 @@ impl TracedDeadLetters {
 }
 
 fn span(at: &Path, number: u64, letter: &DeadLetter) -> Option<Span> {
-    let DeadLetter { content, trouble, kind, why, wall, .. } = letter;
+    let DeadLetter { content, failure_record: trouble, kind, why, wall, .. } = letter;
     let sent = TraceContext::parse(content.label().headers.get(TRACEPARENT)?).filter(|sent| sent.sampled)?;
     Some(Span {
         context: sent.child_of(("dead letter", trouble.life)),

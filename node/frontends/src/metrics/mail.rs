@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use pando_protocol::mail::DeathKind;
 use pando_supervision::Cluster;
-use pando_supervision::mail::{Ledger, Mailbox, State};
+use pando_supervision::mail::{Mailbox, MailboxCounters, State};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -76,7 +76,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
     for (name, help, value) in bytes {
         registry.register_with_unit(name, help, Unit::Bytes, now(cluster, value));
     }
-    let counters: [Metric<Ledger>; 6] = [
+    let counters: [Metric<MailboxCounters>; 6] = [
         ("mailbox_enqueued", "Messages that the mailbox accepted", |ledger| ledger.enqueued),
         ("mailbox_done", "Messages handled", |ledger| ledger.done),
         ("mailbox_purged", "Messages that operators purged", |ledger| ledger.purged),
@@ -97,7 +97,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         let family = Counters::default();
         registry.register(name, help, family.clone());
         for (path, mailbox) in &cluster.mail {
-            family.get_or_create(&OfMailbox { mailbox: path.to_string() }).inc_by(value(&mailbox.ledger));
+            family.get_or_create(&OfMailbox { mailbox: path.to_string() }).inc_by(value(&mailbox.counters));
         }
     }
     deaths(registry, cluster);
@@ -131,13 +131,13 @@ fn deaths(registry: &mut Registry, cluster: &Cluster) {
         for &kind in DeathKind::KNOWN {
             let of = OfDeath { mailbox: path.to_string(), cause: kind.as_str().to_owned() };
             dead.get_or_create(&of).set(kept.get(&kind).copied().unwrap_or(0));
-            died.get_or_create(&of).inc_by(mailbox.ledger.died.get(&kind).copied().unwrap_or(0));
+            died.get_or_create(&of).inc_by(mailbox.counters.died.get(&kind).copied().unwrap_or(0));
         }
     }
 }
 
 fn attempts(registry: &mut Registry, cluster: &Cluster) {
-    let payers: [(&str, Read<Ledger>); 5] = [
+    let payers: [(&str, Read<MailboxCounters>); 5] = [
         ("message", |ledger| ledger.charged),
         ("worker", |ledger| ledger.worker_paid),
         ("node_loss", |ledger| ledger.node_losses),
@@ -153,7 +153,7 @@ fn attempts(registry: &mut Registry, cluster: &Cluster) {
     for (path, mailbox) in &cluster.mail {
         for (payer, value) in payers {
             let of = OfPayer { mailbox: path.to_string(), payer: payer.to_owned() };
-            family.get_or_create(&of).inc_by(value(&mailbox.ledger));
+            family.get_or_create(&of).inc_by(value(&mailbox.counters));
         }
     }
 }
@@ -186,7 +186,7 @@ fn times(registry: &mut Registry, cluster: &Cluster) {
         let waiting = mailbox.messages.values().find(|message| !matches!(message.state, State::Held(_)));
         let age = waiting.map_or(0.0, |message| cluster.head.now.saturating_sub(message.content.at).as_secs_f64());
         oldest.get_or_create(&of).set(age);
-        waited.get_or_create(&of).inc_by(mailbox.ledger.waited.as_secs_f64());
-        worked.get_or_create(&of).inc_by(mailbox.ledger.worked.as_secs_f64());
+        waited.get_or_create(&of).inc_by(mailbox.counters.waited.as_secs_f64());
+        worked.get_or_create(&of).inc_by(mailbox.counters.worked.as_secs_f64());
     }
 }

@@ -30,6 +30,6 @@ pub(super) fn of_policies(registry: &mut Registry, cluster: &Cluster) {
     count("children_outdated", "Processes of a tree that a rolling update has not replaced yet", outdated);
     let failed = cluster.members.iter().filter(|(_, member)| member.has_failed_alone()).map(|(path, _)| path).collect();
     count("children_failed", "Children of a tree that stay down as failed while their siblings run", failed);
-    let waiting = cluster.gates.waiting().keys().collect();
+    let waiting = cluster.dependency_waits.waiting().keys().collect();
     count("children_awaiting_dependency", "Processes of a tree whose start waits for a dependency", waiting);
 }

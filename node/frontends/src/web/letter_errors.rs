@@ -8,7 +8,7 @@ const COMPARED: usize = 200;
 
 /// One line that says why the last attempt failed.
 pub fn error_of(letter: &DeadLetter) -> &str {
-    let last = letter.trouble.attempts.iter().rev().find(|attempt| attempt.how != AttemptEnd::Returned);
+    let last = letter.failure_record.attempts.iter().rev().find(|attempt| attempt.how != AttemptEnd::Returned);
     let last = last.filter(|_| matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected));
     let found = last.and_then(|attempt| match attempt.how {
         AttemptEnd::Crashed => main_line(&attempt.stderr).or_else(|| main_line(&attempt.why)),

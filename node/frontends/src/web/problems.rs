@@ -180,7 +180,7 @@ fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
     let problem = problem.since(event.map(|event| event.wall));
     Some(match row.state {
         NodeState::Up => return None,
-        NodeState::Down if cluster.head.standing.members.contains_key(name) => problem.fact("Why", why()).fact(
+        NodeState::Down if cluster.head.leadership.members.contains_key(name) => problem.fact("Why", why()).fact(
             "To do",
             format!("Start {name} again soon. The cluster works only while a majority of its voters is up."),
         ),

@@ -119,7 +119,7 @@ impl StateSurvey {
         let is_idle = |row: &MailboxRow| row.enqueued_per_minute + row.done_per_minute + row.in_flight == 0;
         let Cluster { head, members, nodes, mail, rollouts, timetable, .. } = &self.cluster;
         self.id_since.elapsed() < RENDERED_EVERY
-            && (head.next_event, &head.standing) == (later.head.next_event, &later.head.standing)
+            && (head.next_event, &head.leadership) == (later.head.next_event, &later.head.leadership)
             && members.ptr_eq(&later.members)
             && nodes.ptr_eq(&later.nodes)
             && mail.ptr_eq(&later.mail)

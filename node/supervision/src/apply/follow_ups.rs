@@ -2,7 +2,7 @@
 
 use crate::state::agenda::FollowUp;
 use crate::state::transition::Transition;
-use crate::tree::dependencies::advance_gates;
+use crate::tree::dependencies::advance_dependency_waits;
 use crate::tree::rollouts::advance_rollouts;
 
 impl Transition<'_> {
@@ -30,15 +30,15 @@ impl Transition<'_> {
                 self.advance_turns(&changed);
             } else if let Some(changed) = self.agenda.take_waits() {
                 advance_rollouts(self, &changed);
-                advance_gates(self, &changed);
+                advance_dependency_waits(self, &changed);
             } else {
                 break;
             }
         }
         self.announce_waiting();
         self.begin_step();
-        self.mail().settle_mail();
-        self.apply_rulings(); // Only older rules have any, and these charge no budget.
+        self.mail().deliver_changed();
+        self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
         self.update_index();
         if cfg!(probes) {
             assert!(self.is_cache_true(), "a colocated child has changed, and the cache was not told");
@@ -59,8 +59,8 @@ impl Transition<'_> {
                 return;
             }
             self.failed_requests.clear();
-            if self.offer_room() {
-                self.drain_into_free_room();
+            if self.offer_free_slots() {
+                self.drain_into_free_slots();
                 self.take_due_turns();
             }
         }

@@ -16,7 +16,7 @@ use crate::command::{Event, EventKind};
 use crate::state::agenda::FollowUp;
 use crate::state::clients::silent_client;
 use crate::state::cluster::{Cluster, Supervisor, SupervisorPhase};
-use crate::state::deferred::Departure;
+use crate::state::deferred::SessionTeardown;
 use crate::state::steps::CHILD;
 use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
@@ -73,7 +73,7 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
         | Wakeup::Update(path)
         | Wakeup::Dependency(path)
         | Wakeup::Mailbox(path) => path,
-        Wakeup::Departure(Departure { node, .. }) => {
+        Wakeup::SessionTeardown(SessionTeardown { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
             return change.into_events();
@@ -108,13 +108,13 @@ impl Wakeup {
         match self {
             Self::Placement => _ = records.placement.wake(at),
             Self::Member(path) => _ = records.timers.remove(&(at, path.clone())),
-            Self::Departure(_) => _ = records.departures.remove(0),
+            Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
             Self::Task(root) => records.tasks.remove(root),
             Self::Turn(pool) => cluster.end_rest(pool),
             // One step serves both, and sets both timers again.
             Self::Update(path) | Self::Dependency(path) => {
                 records.rollouts.set_timer(path, None);
-                records.gates.stop_timer(path);
+                records.dependency_waits.stop_timer(path);
             }
             Self::Mailbox(path) => _ = records.mail_timers.remove(&(at, path.clone())),
         }
@@ -124,7 +124,7 @@ impl Wakeup {
         match self {
             Self::Placement => change.agenda.add(FollowUp::OfferFreeSlots),
             Self::Member(path) => change.delay_is_over(path),
-            Self::Departure(departure) => change.continue_departure(departure.clone()),
+            Self::SessionTeardown(teardown) => change.continue_teardown(teardown.clone()),
             Self::Task(root) => change.abandon_task(root),
             Self::Turn(pool) => {
                 change.count_work(CHILD);

@@ -11,7 +11,7 @@ use imbl::OrdSet;
 use pando_protocol::ids::Path;
 
 use crate::state::cluster::Cluster;
-use crate::state::deferred::Departure;
+use crate::state::deferred::SessionTeardown;
 
 /// A reason to wake up.
 pub(super) enum Wakeup {
@@ -20,7 +20,7 @@ pub(super) enum Wakeup {
     /// The delay of a member is over, a job times out, or an unreachable run counts as ended.
     Member(Path),
     /// A session that ends or shuts down takes its next step.
-    Departure(Departure),
+    SessionTeardown(SessionTeardown),
     /// The client of this task has not renewed it in time.
     Task(Path),
     /// This pool has been healthy for long enough to take its next turn.
@@ -40,11 +40,11 @@ type NextWakeup = fn(&Cluster) -> Option<(Duration, Wakeup)>;
 const WAKEUPS: [NextWakeup; 8] = [
     |cluster| Some((cluster.placement.next_offer()?, Wakeup::Placement)),
     |cluster| first(&cluster.timers, Wakeup::Member),
-    |cluster| Some((cluster.head.now, Wakeup::Departure(cluster.departures.first()?.clone()))),
+    |cluster| Some((cluster.head.now, Wakeup::SessionTeardown(cluster.teardowns.first()?.clone()))),
     |cluster| first(cluster.tasks.timers(), Wakeup::Task),
     |cluster| first(cluster.index.turns.timers(), Wakeup::Turn),
     |cluster| first(cluster.rollouts.timers(), Wakeup::Update),
-    |cluster| first(cluster.gates.timers(), Wakeup::Dependency),
+    |cluster| first(cluster.dependency_waits.timers(), Wakeup::Dependency),
     |cluster| first(&cluster.mail_timers, Wakeup::Mailbox),
 ];
 

@@ -145,11 +145,11 @@ fn advance_time(own: &mut Cluster, to: Duration) {
         own.nodes.insert(name, node);
     }
     for (id, mut client) in take(&mut own.clients) {
-        Arc::make_mut(&mut client).heard += jump;
+        Arc::make_mut(&mut client).last_seen += jump;
         own.clients.insert(id, client);
     }
     for ages in [&mut own.client_ages, &mut own.answered] {
-        *ages = ages.iter().map(|(heard, id)| (*heard + jump, *id)).collect();
+        *ages = ages.iter().map(|(last_seen, id)| (*last_seen + jump, *id)).collect();
     }
 }
 
@@ -163,7 +163,7 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     saved.head.next_session = head.next_session;
     saved.head.next_event = head.next_event;
     saved.head.reply_bytes = head.reply_bytes;
-    saved.head.standing = head.standing;
+    saved.head.leadership = head.leadership;
     saved.head.cluster_id = head.cluster_id;
     saved.head.revoked = head.revoked.union_with(take(&mut saved.head.revoked), u64::max);
     Cluster { nodes, events, clients, client_ages, answered, ..saved }

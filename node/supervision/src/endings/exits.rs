@@ -10,17 +10,17 @@ use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 use crate::command::EventKind;
 use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
-use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
-use crate::placement::drained::{keeps_way_back, temporary_ways_back};
+use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_reservation};
+use crate::placement::drained::{has_drained_reservation, temporary_drained_reservations};
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason, SupervisorPhase, Then,
 };
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::event_facts::EventFacts;
-use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
-use crate::state::intensity::{Budget, Crash, delay, dice};
+use crate::state::intensity::{Budget, Crash, delay, pseudo_random};
 use crate::state::queries::{is_drained, is_held_or_removed, is_temporary};
 use crate::state::run_end::RunEnd;
 use crate::state::text::{budget, crashes_in, human, when};
@@ -54,7 +54,7 @@ impl Transition<'_> {
         self.cluster.update_spread(path);
         match &over {
             RunEnd::Exited { exit, .. } => {
-                self.settle_backoff(path, exit);
+                self.reset_backoff_if_healthy(path, exit);
                 self.member(path).node_survived(&run, exit.ran);
             }
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
@@ -82,28 +82,28 @@ impl Transition<'_> {
             self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
         }
         let blame = self.mail().worker_over(path, &run, &over, &cause, is_ruled);
-        let (kind, brake) = match over {
+        let (kind, start_delay) = match over {
             RunEnd::Exited { exit, .. } => (ExitKind::of(&exit, class, blame.messages.is_some()), Duration::ZERO),
             RunEnd::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
-            RunEnd::Stopped { brake } => (ExitKind::Stopped, brake),
-            RunEnd::Lost { brake, .. } => (ExitKind::NodeLost, brake),
+            RunEnd::Stopped { start_delay } => (ExitKind::Stopped, start_delay),
+            RunEnd::Lost { start_delay, .. } => (ExitKind::NodeLost, start_delay),
         };
         if self.cluster.follows(RULES_4) {
             *self.member(path).exits.entry(kind).or_default() += 1;
         }
         if let Some(job) = job {
-            return self.job_over(path, &run, &cause, job, brake);
+            return self.job_over(path, &run, &cause, job, start_delay);
         }
         let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
             let why = blame.messages.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(&why);
-            self.stay_down(path, &run, &cause, why, brake);
+            self.stay_down(path, &run, &cause, why, start_delay);
             return self.count_free_restart(path, &run, class, charged);
         }
         let is_restarted = self.member(path).restart == Restart::Permanent || rule == Some(ExitAction::Restart);
         match class {
-            CauseClass::Stopped => self.stopped(path, &run, &cause, brake),
-            CauseClass::NodeLost => self.lost(path, &run, &cause, brake),
+            CauseClass::Stopped => self.stopped(path, &run, &cause, start_delay),
+            CauseClass::NodeLost => self.lost(path, &run, &cause, start_delay),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
                 if let Some(payer) = blame.messages.as_ref().filter(|_| !blame.is_evidence_against_worker) =>
             {
@@ -144,7 +144,7 @@ impl Transition<'_> {
     }
 
     /// A run that was healthy long enough returns the delay to its base.
-    fn settle_backoff(&mut self, path: &Path, exit: &Exit) {
+    fn reset_backoff_if_healthy(&mut self, path: &Path, exit: &Exit) {
         let member = self.member(path);
         let healthy = exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after);
         if healthy {
@@ -178,7 +178,14 @@ impl Transition<'_> {
         }
     }
 
-    pub(super) fn stay_down(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, why: &str, brake: Duration) {
+    pub(super) fn stay_down(
+        &mut self,
+        path: &Path,
+        run: &Run,
+        cause: &Arc<CauseChain>,
+        why: &str,
+        start_delay: Duration,
+    ) {
         let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
         let decision = match is_taken_down(&self.cluster, path) {
@@ -189,19 +196,19 @@ impl Transition<'_> {
         };
         self.note(path, cause, false, why.into(), decision.into());
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
-        let may_have_run = !unbegun || (is_lost && !run.is_gated());
+        let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
         let member = self.member(path);
         // A temporary child of a template does not run a second time with its supervisor.
         if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
-        self.delay_group(path, owed(&self.cluster, run).max(brake)); // Before its group can go on.
+        self.delay_group(path, owed(&self.cluster, run).max(start_delay)); // Before its group can go on.
         if is_taken_down(&self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
         } else if is_taken_down(&self.cluster, path) {
             self.down_with_group(path);
         } else {
-            self.release_place(path);
+            self.release_reservation(path);
             self.set_down(path, DownReason::Supervisor);
         }
         self.reserve_with_group(path, run, cause);
@@ -221,7 +228,7 @@ impl Transition<'_> {
         let with_group = is_taken_down_with(&self.cluster, path);
         let with_supervisor = path.parent().is_some_and(|parent| self.supervisor(&parent).is_stopping());
         if returns && is_drained(&self.cluster, &run.node) && (with_group || with_supervisor) {
-            self.reserve_way_back(path, run);
+            self.reserve_on_drained_node(path, run);
         } else if returns && with_group && !refused {
             self.reserve_same_node(path, run);
         }
@@ -237,18 +244,18 @@ impl Transition<'_> {
             }
             None => {
                 self.start_again(path, cause, payer, after);
-                self.reserve_way_back(path, run);
+                self.reserve_on_drained_node(path, run);
             }
         }
     }
 
     fn start_again(&mut self, path: &Path, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
         self.note(path, cause, false, payer.into(), format!("starts again {}", when(after)));
-        self.wait_for_place(path, after);
+        self.wait_for_node(path, after);
     }
 
     /// A run that we asked to end has ended, and its child is still wanted.
-    fn stopped(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
+    fn stopped(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, start_delay: Duration) {
         match run.stopping {
             // One that has never run has nothing behind it that must not be done again.
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect)
@@ -257,27 +264,29 @@ impl Transition<'_> {
                 self.cut_short(path, cause);
             }
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
-                let owed = owed(&self.cluster, run).max(brake);
+                let owed = owed(&self.cluster, run).max(start_delay);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
                 // The drain would stop a temporary child again as soon as it went back, over and over.
                 if self.cluster.follows(RULES_5)
                     && is_temporary(&self.cluster, path)
-                    && keeps_way_back(&self.cluster, path)
+                    && has_drained_reservation(&self.cluster, path)
                 {
-                    self.release_place(path);
+                    self.release_reservation(path);
                 }
                 // The temporary members that wait for it would take it back with them.
                 if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
-                    temporary_ways_back(&self.cluster, path).iter().for_each(|member| self.release_place(member));
+                    temporary_drained_reservations(&self.cluster, path)
+                        .iter()
+                        .for_each(|member| self.release_reservation(member));
                 }
             }
-            Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {
-                self.start_again(path, cause, "nobody: we asked for it", brake);
+            Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_reservation(self.view(), path) => {
+                self.start_again(path, cause, "nobody: we asked for it", start_delay);
             }
             Some(StopReason::Restart) if let Some(by) = self.member(path).operator.clone() => {
-                self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), brake);
+                self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), start_delay);
             }
-            _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", brake),
+            _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", start_delay),
         }
     }
 
@@ -288,17 +297,17 @@ impl Transition<'_> {
             self.stop_waiting(path);
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), after);
         } else {
-            self.reserve_way_back(path, run);
+            self.reserve_on_drained_node(path, run);
         }
     }
 
-    fn lost(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
+    fn lost(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, start_delay: Duration) {
         let was_to_restart = matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-        if is_temporary(&self.cluster, path) && !was_to_restart && run.gate != GateStage::Waiting {
+        if is_temporary(&self.cluster, path) && !was_to_restart && run.dependency_stage != DependencyStage::Waiting {
             return self.cut_short(path, cause);
         }
         let owed = if was_to_restart { Duration::ZERO } else { owed(&self.cluster, run) };
-        self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(brake));
+        self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(start_delay));
     }
 
     /// A temporary child ended with its node. Its work may be unfinished, so it does not trigger `auto_shutdown`.
@@ -315,7 +324,7 @@ impl Transition<'_> {
         }
         let member = self.member(path);
         member.unpaid += 1;
-        let wait = delay(&member.backoff, 0, dice(path, run.incarnation.0));
+        let wait = delay(&member.backoff, 0, pseudo_random(path, run.incarnation.0));
         let payer = "nobody: its reaper was killed";
         match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, &cause, payer, wait),
@@ -343,8 +352,8 @@ impl Transition<'_> {
                 self.reserve_with_group(path, run, &cause);
             }
             None => {
-                self.wait_for_place(path, Duration::ZERO);
-                self.reserve_way_back(path, run);
+                self.wait_for_node(path, Duration::ZERO);
+                self.reserve_on_drained_node(path, run);
             }
         }
     }
@@ -356,7 +365,7 @@ impl Transition<'_> {
             return self.finish(path, cause, NEVER_RESTARTED);
         }
         self.note_another_try(path, run, cause);
-        self.wait_for_place(path, Duration::ZERO);
+        self.wait_for_node(path, Duration::ZERO);
     }
 
     fn note_another_try(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>) {
@@ -384,12 +393,12 @@ impl Transition<'_> {
             (Some(ExitAction::Stop), _) => {
                 let decision = "stays down until it is started".into();
                 self.note(path, &cause, false, "nobody: a rule of on_exit".into(), decision);
-                self.release_place(path);
+                self.release_reservation(path);
                 self.process(path).phase = ProcessPhase::Down(DownReason::Rule);
             }
             (Some(ExitAction::Escalate), _) if self.cluster.rollouts.is_unproven(path) => hold_down(self, path, &cause),
             (Some(ExitAction::Escalate), _) => {
-                self.reserve_way_back(path, run); // Its supervisor may start it again.
+                self.reserve_on_drained_node(path, run); // Its supervisor may start it again.
                 self.escalate_at_once(path, cause);
             }
             (Some(ExitAction::Restart), _) | (_, Restart::Permanent) => self.pay_and_restart(path, run, cause),
@@ -404,9 +413,9 @@ impl Transition<'_> {
         if is_temporary(&self.cluster, path) {
             return self.finish(path, cause, payer);
         }
-        let stir = self.cluster.head.next_incarnation;
+        let salt = self.cluster.head.next_incarnation;
         let member = self.member(path);
-        let wait = delay(&member.backoff, member.delays, dice(path, stir));
+        let wait = delay(&member.backoff, member.delays, pseudo_random(path, salt));
         member.delays = member.delays.saturating_add(1);
         match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, cause, payer, wait),
@@ -430,7 +439,7 @@ impl Transition<'_> {
 
     fn stay_finished(&mut self, path: &Path, cause: &Arc<CauseChain>, payer: &str) {
         self.note(path, cause, false, payer.into(), "not restarted".into());
-        self.release_place(path);
+        self.release_reservation(path);
         self.process(path).phase = ProcessPhase::Down(DownReason::Finished);
     }
 
@@ -461,7 +470,7 @@ impl Transition<'_> {
                 Err(escalation) => {
                     let payer = format!("budget of {parent}, which is spent");
                     self.note(path, &cause, true, payer, format!("escalated to {parent}"));
-                    self.reserve_way_back(path, run); // Its supervisor may be started again, and it with it.
+                    self.reserve_on_drained_node(path, run); // Its supervisor may be started again, and it with it.
                     self.escalate(&parent, escalation);
                 }
             },
@@ -500,8 +509,8 @@ impl Transition<'_> {
         if !refused && can_stay(self.view(), path, run) {
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), wait);
         } else {
-            self.wait_for_place(path, wait);
-            self.reserve_way_back(path, run);
+            self.wait_for_node(path, wait);
+            self.reserve_on_drained_node(path, run);
         }
     }
 }

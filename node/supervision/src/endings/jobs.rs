@@ -10,9 +10,9 @@ use pando_protocol::timestamp;
 use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
 use crate::placement::choice::fits_elsewhere_alone;
 use crate::state::cluster::{DownReason, Occasion, Process, Run, Stage, StopReason};
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::groups::is_taken_down;
-use crate::state::intensity::{delay, dice};
+use crate::state::intensity::{delay, pseudo_random};
 use crate::state::queries::is_held_or_removed;
 use crate::state::run_end::RunEnd;
 use crate::state::text::{human, when};
@@ -38,7 +38,7 @@ impl Transition<'_> {
         let ran = match (over, run.stage) {
             (RunEnd::Exited { exit, .. }, _) => Some(exit.ran),
             (RunEnd::NeverStarted, _) => None,
-            _ if run.gate == GateStage::Waiting => None,
+            _ if run.dependency_stage == DependencyStage::Waiting => None,
             // The report of its start may have been lost with its node.
             (_, Stage::Assigned) => Some(Duration::ZERO),
             (_, Stage::Started { at, .. } | Stage::Ready { at, .. }) => Some(self.now().saturating_sub(at)),
@@ -53,18 +53,18 @@ impl Transition<'_> {
         run: &Run,
         cause: &Arc<CauseChain>,
         ending: JobEnding,
-        brake: Duration,
+        start_delay: Duration,
     ) {
         let Some(Cause { class, message, .. }) = cause.outermost() else { return };
         let (retries, has_new_work, is_same_kind) = self.adopt_new_spec(path);
         let unwanted = self.unwanted(path, run);
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
             return match unwanted {
-                Some(why) => self.stay_down(path, run, cause, &why, brake),
-                None if ending.occasion.is_some() && is_same_kind => self.run_again(path, cause, "starts", brake),
+                Some(why) => self.stay_down(path, run, cause, &why, start_delay),
+                None if ending.occasion.is_some() && is_same_kind => self.run_again(path, cause, "starts", start_delay),
                 None => {
                     self.job(path).occasion = None;
-                    self.begin_afresh(path, cause, "starts again with the new spec".into(), brake);
+                    self.begin_afresh(path, cause, "starts again with the new spec".into(), start_delay);
                 }
             };
         };
@@ -89,7 +89,7 @@ impl Transition<'_> {
         if let Some(why) = unwanted {
             // A group restart may still be under way although the supervisor is no group any more. It would end the job for good.
             let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
-            self.stay_down(path, run, cause, &why, brake);
+            self.stay_down(path, run, cause, &why, start_delay);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
                 self.set_down(path, DownReason::Supervisor);
             }
@@ -102,7 +102,7 @@ impl Transition<'_> {
         };
         if has_new_work || is_called_off {
             let then = if is_cron { "" } else { "; runs again" };
-            return self.begin_afresh(path, cause, format!("{name} {result}{then}"), brake);
+            return self.begin_afresh(path, cause, format!("{name} {result}{then}"), start_delay);
         }
         if *class == CauseClass::StartFailed && is_same_kind && self.has_another_node(path, run, cause) {
             self.job(path).occasion = Some(occasion);
@@ -114,9 +114,9 @@ impl Transition<'_> {
             let counted = if run.stopping == Some(StopReason::Timeout) { CauseClass::Unhealthy } else { *class };
             *self.member(path).free_restarts.entry(counted).or_default() += 1;
             self.job(path).occasion = Some(Occasion { failures, ..occasion });
-            let wait = delay(&self.member(path).backoff, occasion.failures, dice(path, run.incarnation.0));
+            let wait = delay(&self.member(path).backoff, occasion.failures, pseudo_random(path, run.incarnation.0));
             let decision = format!("{name} {result}; retry {failures} of {retries} starts");
-            return self.run_again(path, cause, &decision, wait.max(brake));
+            return self.run_again(path, cause, &decision, wait.max(start_delay));
         }
         self.note(path, cause, false, PAYER.into(), format!("{name} {result}"));
         self.set_down(path, if has_succeeded || is_cron { DownReason::Finished } else { DownReason::Failed });
@@ -134,7 +134,7 @@ impl Transition<'_> {
         let is_removed = self.member(path).removed;
         let new = self.cluster.wanted_spec(path).filter(|_| !is_removed).unwrap_or(&old).clone();
         if new != old {
-            self.release_place(path);
+            self.release_reservation(path);
             self.process(path).spec = new.clone();
             self.cluster.update_spread(path);
         }
@@ -150,13 +150,13 @@ impl Transition<'_> {
 
     fn run_again(&mut self, path: &Path, cause: &Arc<CauseChain>, decision: &str, after: Duration) {
         self.note(path, cause, false, PAYER.into(), format!("{decision} {}", when(after)));
-        self.release_place(path);
-        self.wait_for_place(path, after);
+        self.release_reservation(path);
+        self.wait_for_node(path, after);
     }
 
     fn begin_afresh(&mut self, path: &Path, cause: &Arc<CauseChain>, decision: String, after: Duration) {
         self.note(path, cause, false, PAYER.into(), decision);
-        self.release_place(path);
+        self.release_reservation(path);
         self.start_process(path, after);
     }
 }

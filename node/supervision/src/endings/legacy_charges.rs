@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
 use crate::endings::exits::OwnCharge;
-use crate::state::agenda::Ruling;
+use crate::state::agenda::DeferredCharge;
 use crate::state::transition::Transition;
 use crate::tree::escalation::Escalation;
 
@@ -20,8 +20,8 @@ struct LateCharge {
 
 impl Transition<'_> {
     /// Writes the payers that became known into the histories, and charges the budgets among them.
-    pub fn apply_rulings(&mut self) {
-        for Ruling { worker, pending, is_for_budget, text } in self.agenda.take_payers() {
+    pub fn apply_deferred_charges(&mut self) {
+        for DeferredCharge { worker, pending, is_for_budget, text } in self.agenda.take_payers() {
             while let Some(member) = self.cluster.member(&worker)
                 && let Some(index) = member.history.iter().position(|entry| entry.payer == pending)
             {

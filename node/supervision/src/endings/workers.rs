@@ -21,7 +21,7 @@ impl Transition<'_> {
                 self.charge_late(&worker, &cause);
             }
             self.mail().settle(node, &delivery, result);
-            self.apply_rulings();
+            self.apply_deferred_charges();
         }
     }
 

@@ -8,9 +8,9 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES};
 
 use super::context::Mail;
-use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, LIFE_KEPT, Payer, SHORT_WHY, Trouble};
+use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, FailureRecord, LIFE_KEPT, Payer, SHORT_WHY};
 use crate::state::cluster::Run;
-use crate::state::intensity::dice;
+use crate::state::intensity::pseudo_random;
 use crate::state::text::clipped;
 
 impl Mail<'_> {
@@ -53,12 +53,12 @@ impl Mail<'_> {
 
     /// Adds an attempt to the evidence of a message.
     pub(super) fn note_attempt(&mut self, at: &Path, number: u64, mut attempt: Attempt) {
-        let ledger = &mut self.mailbox(at).ledger;
+        let counters = &mut self.mailbox(at).counters;
         match attempt.payer {
-            Payer::Worker => ledger.worker_paid += 1,
-            Payer::NodeLoss => ledger.node_losses += 1,
-            Payer::Nobody => ledger.unpaid += 1,
-            Payer::OneOfSeveral => ledger.several += 1,
+            Payer::Worker => counters.worker_paid += 1,
+            Payer::NodeLoss => counters.node_losses += 1,
+            Payer::Nobody => counters.unpaid += 1,
+            Payer::OneOfSeveral => counters.several += 1,
             Payer::Message | Payer::Undecided | Payer::Replaced => {} // Counted once that is decided.
         }
         // What is kept of an attempt cannot be refused: where there is no room for it, it is short.
@@ -68,11 +68,11 @@ impl Mail<'_> {
             attempt.stderr.clear();
             attempt.why.truncate(attempt.why.floor_char_boundary(SHORT_WHY));
         }
-        mailbox.trouble(number, |trouble| {
-            trouble.last_worker = Some(attempt.worker.clone());
-            trouble.returns = if attempt.how == AttemptEnd::Returned { trouble.returns } else { 0 };
-            trouble.make_room();
-            trouble.attempts.push(Arc::new(attempt));
+        mailbox.failure_record(number, |failure_record| {
+            failure_record.last_worker = Some(attempt.worker.clone());
+            failure_record.returns = if attempt.how == AttemptEnd::Returned { failure_record.returns } else { 0 };
+            failure_record.make_room();
+            failure_record.attempts.push(Arc::new(attempt));
         });
     }
 
@@ -85,8 +85,8 @@ impl Mail<'_> {
     /// A message pays for its newest attempt.
     pub(super) fn charge_message(&mut self, at: &Path, number: u64) {
         let mailbox = self.mailbox(at);
-        mailbox.ledger.charged += 1;
-        mailbox.trouble(number, |trouble| trouble.charged += 1);
+        mailbox.counters.charged += 1;
+        mailbox.failure_record(number, |failure_record| failure_record.charged += 1);
     }
 
     /// Puts a message that nobody holds where it belongs: dead where it has had all its attempts. `delayed`: its retry delay begins.
@@ -95,15 +95,15 @@ impl Mail<'_> {
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.messages.get(number) else { return };
         let wait = mailbox.spec.retry_after(message.counted().max(1));
-        let stir = dice(at, number.rotate_left(8) ^ u64::from(message.counted()));
+        let salt = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
         // Up to a quarter longer, so that what failed together is not tried together.
-        let wait = wait + wait / 4 / 1024 * u32::try_from(stir % 1025).unwrap_or_default();
+        let wait = wait + wait / 4 / 1024 * u32::try_from(salt % 1025).unwrap_or_default();
         self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
         let (has_rules_4, is_legacy, mailbox) = (self.has_rules_4(), self.is_legacy(), self.mailbox(at));
-        mailbox.trouble(number, |trouble| trouble.delivered = true);
+        mailbox.failure_record(number, |failure_record| failure_record.delivered = true);
         let Some(message) = mailbox.messages.get(number) else { return };
         let charged = message.charged();
         if mailbox.spec.max_attempts.are_spent(charged) {
@@ -124,14 +124,14 @@ impl Mail<'_> {
     /// Puts a message that waits to where it belongs now.
     pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
         let Some(message) = self.mailbox(path).messages.get(number) else { return };
-        let was_delivered = message.trouble.as_ref().is_some_and(|trouble| trouble.delivered);
+        let was_delivered = message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered);
         self.put_back_until(path, number, until);
         // Waiting is no delivery: one of a new life has had none yet.
-        self.mailbox(path).trouble(number, |trouble| trouble.delivered = was_delivered);
+        self.mailbox(path).failure_record(number, |failure_record| failure_record.delivered = was_delivered);
     }
 }
 
-impl Trouble {
+impl FailureRecord {
     /// Makes room for one attempt more: of each life the first and the newest stay, and of all lives together, too.
     fn make_room(&mut self) {
         let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 
 use super::{Mailbox, Queues, Suspicion, Worker, WorkerRun};
-use crate::probes::look;
+use crate::probes::count_visit;
 
 /// Messages, and the worker that gets them.
 pub(super) struct Choice {
@@ -61,7 +61,8 @@ impl<'m> Chooser<'m> {
     /// The workers that can take one more message, those that hold the fewest first.
     fn free(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         let mailbox = self.mailbox;
-        let workers = mailbox.free.iter().inspect(|_| look()).map(|(_, path)| (path, mailbox.workers[path].as_ref()));
+        let workers =
+            mailbox.free.iter().inspect(|_| count_visit()).map(|(_, path)| (path, mailbox.workers[path].as_ref()));
         workers.filter(move |(path, worker)| {
             let is_closed = worker.run.as_ref().is_some_and(|run| self.closed_nodes.contains(&run.node));
             !is_closed && self.reserved != Some(*path) && !is_stuck(mailbox, worker, self.now)
@@ -119,7 +120,7 @@ impl<'m> Chooser<'m> {
             false => !self.is_too_early(worker, number),
         };
         let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
-        let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| look());
+        let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| count_visit());
         let worker = sick.find(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open));
         // If one of them must wait for this message, all of them must.
         let worker = worker.filter(|path| may_get(&mailbox.workers[*path]))?;
@@ -146,7 +147,7 @@ impl<'m> Chooser<'m> {
         let (mut round, mut most) = (Vec::new(), mailbox.allowance(run).min(mailbox.credit(worker)));
         for number in mailbox.queues.suspects.iter() {
             if let Some(Suspicion::Among(limit)) =
-                mailbox.messages[number].trouble.as_ref().map(|trouble| trouble.suspicion)
+                mailbox.messages[number].failure_record.as_ref().map(|failure_record| failure_record.suspicion)
             {
                 most = most.min(limit);
             }
@@ -227,5 +228,6 @@ pub(super) fn another<'m>(
 }
 
 fn had_it_last(mailbox: &Mailbox, number: u64, worker: &Path) -> bool {
-    mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.last_worker.as_ref()) == Some(worker)
+    mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.last_worker.as_ref())
+        == Some(worker)
 }

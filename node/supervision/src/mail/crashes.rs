@@ -113,7 +113,9 @@ impl Mail<'_> {
     fn excuse_for_now(&mut self, held: &Delivery, run: &Run, cause: &CauseChain) {
         let (at, number) = (&held.mailbox, held.message);
         self.note_attempt(at, number, self.crash_attempt(held, run, cause, Payer::Nobody));
-        self.mailbox(at).trouble(number, |trouble| (trouble.accused, trouble.suspicion) = (true, Suspicion::Among(1)));
+        self.mailbox(at).failure_record(number, |failure_record| {
+            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::Among(1))
+        });
         self.put_back(at, number, false);
     }
 
@@ -129,7 +131,9 @@ impl Mail<'_> {
         };
         for held in suspects {
             self.note_attempt(at, held.message, self.crash_attempt(held, run, cause, Payer::Undecided));
-            self.mailbox(at).trouble(held.message, |trouble| (trouble.accused, trouble.undecided) = (true, 1));
+            self.mailbox(at).failure_record(held.message, |failure_record| {
+                (failure_record.accused, failure_record.undecided) = (true, 1)
+            });
         }
         let messages: Vec<u64> = suspects.iter().map(|held| held.message).collect();
         let payer = if !has_started {
@@ -154,13 +158,16 @@ impl Mail<'_> {
         };
         // All rounds of one search that end in crashes in a row have the same oldest message, so they count once.
         if let Some(oldest) = messages.iter().min() {
-            let trouble = self.mailbox(at).messages.get(*oldest).and_then(|message| message.trouble.as_ref());
-            let why = trouble.and_then(|trouble| trouble.attempts.last()).map(|attempt| attempt.why.clone());
+            let failure_record =
+                self.mailbox(at).messages.get(*oldest).and_then(|message| message.failure_record.as_ref());
+            let why = failure_record
+                .and_then(|failure_record| failure_record.attempts.last())
+                .map(|attempt| attempt.why.clone());
             self.note_setback(at, worker, *oldest, AttemptEnd::Crashed, &why.unwrap_or_default());
         }
         for number in messages {
             if self.settle_doubt(at, number, payer) {
-                self.mailbox(at).trouble(number, |trouble| trouble.suspicion = suspicion);
+                self.mailbox(at).failure_record(number, |failure_record| failure_record.suspicion = suspicion);
                 self.put_back(at, number, payer == Payer::Message);
             }
         }
@@ -172,15 +179,15 @@ impl Mail<'_> {
         if is_legacy || mailbox.messages.get(number).is_none_or(|message| message.counted() == message.charged()) {
             return false;
         }
-        mailbox.trouble(number, |trouble| {
-            trouble.undecided = 0;
-            trouble.attempts.last_mut().into_iter().for_each(|attempt| Arc::make_mut(attempt).payer = payer);
+        mailbox.failure_record(number, |failure_record| {
+            failure_record.undecided = 0;
+            failure_record.attempts.last_mut().into_iter().for_each(|attempt| Arc::make_mut(attempt).payer = payer);
         });
         match payer {
             Payer::Message => self.charge_message(at, number),
-            Payer::OneOfSeveral => mailbox.ledger.several += 1,
-            Payer::Worker => mailbox.ledger.worker_paid += 1,
-            _ => mailbox.ledger.unpaid += 1,
+            Payer::OneOfSeveral => mailbox.counters.several += 1,
+            Payer::Worker => mailbox.counters.worker_paid += 1,
+            _ => mailbox.counters.unpaid += 1,
         }
         true
     }
@@ -230,7 +237,7 @@ impl Mail<'_> {
         let is_absent = |path: &&Path| {
             self.cluster
                 .run(path)
-                .is_none_or(|run| run.stopping.is_some() || run.is_gated() || self.cluster.is_unreachable(run))
+                .is_none_or(|run| run.stopping.is_some() || run.awaits_dependency() || self.cluster.is_unreachable(run))
         };
         let quiet = mailbox.worker_index.quiet.iter();
         let absent: Vec<Path> = quiet.chain(&mailbox.searcher).filter(is_absent).cloned().collect();
@@ -253,6 +260,6 @@ impl Mailbox {
 
 /// Whether the message has been charged for a crash, in any of its lives.
 fn has_crashed_a_worker(message: &Message) -> bool {
-    let mut attempts = message.trouble.iter().flat_map(|trouble| &trouble.attempts);
+    let mut attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
     attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)
 }

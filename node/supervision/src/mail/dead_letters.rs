@@ -12,9 +12,9 @@ use pando_protocol::rejection::Rejection;
 use super::context::Mail;
 use super::sending::any_mailbox;
 use super::sweeps::CLOSED;
-use super::{DeadLetter, Mailbox, Message, Payer, State, Suspicion, Trouble};
+use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, State, Suspicion};
 use crate::command::EventKind;
-use crate::probes::look;
+use crate::probes::count_visit;
 use crate::state::text::quantity;
 use crate::versions::RULES_3;
 
@@ -51,13 +51,13 @@ impl Mail<'_> {
             Some(key) => mailbox.keys.note_holder(key, number),
             None => mailbox.leave_key(&message),
         }
-        let Message { content, trouble, state: _ } = message;
+        let Message { content, failure_record, state: _ } = message;
         if let Some(to) = content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")), is_legacy);
         }
-        let trouble = trouble.unwrap_or_default();
-        *mailbox.ledger.died.entry(kind).or_default() += 1;
-        let letter = DeadLetter { content, trouble, kind, why, at: now, wall, state, holds_key };
+        let failure_record = failure_record.unwrap_or_default();
+        *mailbox.counters.died.entry(kind).or_default() += 1;
+        let letter = DeadLetter { content, failure_record, kind, why, at: now, wall, state, holds_key };
         mailbox.bytes += letter.weight();
         mailbox.dead.insert(number, Arc::new(letter));
     }
@@ -144,7 +144,7 @@ pub fn select<'m>(
         .filter(move |number| *number > after)
         .filter_map(|number| mailbox.dead.get_key_value(&number));
     all.chain(named)
-        .inspect(|_| look())
+        .inspect(|_| count_visit())
         .filter(move |(_, letter)| is_meant(letter, letters, now))
         .map(|(number, _)| *number)
 }
@@ -153,17 +153,17 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
     let Letters { ids: _, cause, worker, older_than, text } = letters;
     let age = now.saturating_sub(letter.at);
     let says = |text: &String| {
-        let mut attempts = letter.trouble.attempts.iter();
+        let mut attempts = letter.failure_record.attempts.iter();
         letter.why.contains(text) || attempts.any(|one| one.why.contains(text) || one.stderr.contains(text))
     };
-    let last = letter.trouble.attempts.last().map(|attempt| &attempt.worker);
+    let last = letter.failure_record.attempts.last().map(|attempt| &attempt.worker);
     cause.is_none_or(|cause| letter.kind == cause)
         && worker.as_ref().is_none_or(|worker| last == Some(worker))
         && older_than.is_none_or(|least| age >= least)
         && text.as_ref().is_none_or(says)
 }
 
-impl Trouble {
+impl FailureRecord {
     /// Attempts from zero, what happened before is kept.
     fn begin_life(&mut self) {
         self.life += 1;
@@ -178,9 +178,10 @@ impl Mailbox {
     pub(super) fn revive(&mut self, number: u64, state: State) {
         let Some(letter) = self.dead.remove(&number) else { return };
         self.bytes -= letter.weight();
-        let mut trouble = letter.trouble.as_ref().clone();
-        trouble.begin_life();
-        let message = Message { content: letter.content.without_expiry(), trouble: Some(Arc::new(trouble)), state };
+        let mut failure_record = letter.failure_record.as_ref().clone();
+        failure_record.begin_life();
+        let message =
+            Message { content: letter.content.without_expiry(), failure_record: Some(Arc::new(failure_record)), state };
         if letter.holds_key {
             self.keys.held -= 1;
             self.put_first(number, message);

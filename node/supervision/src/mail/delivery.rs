@@ -66,19 +66,20 @@ impl Mail<'_> {
                 Company::Any | Company::NoneAtWorker => {}
             }
         }
-        mailbox.ledger.delivered += 1;
+        mailbox.counters.delivered += 1;
         let message = mailbox.messages.get(number)?;
-        if message.trouble.as_ref().is_some_and(|trouble| trouble.delivered) {
-            mailbox.ledger.redelivered += 1;
+        if message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered) {
+            mailbox.counters.redelivered += 1;
             return Some(());
         }
         if message.life() == 1 {
-            mailbox.ledger.waited += now.saturating_sub(message.content.at);
+            mailbox.counters.waited += now.saturating_sub(message.content.at);
         }
         if is_legacy
-            && let Some(trouble) = mailbox.messages.get_mut(number).and_then(|message| message.trouble.as_mut())
+            && let Some(failure_record) =
+                mailbox.messages.get_mut(number).and_then(|message| message.failure_record.as_mut())
         {
-            Arc::make_mut(trouble).delivered = true;
+            Arc::make_mut(failure_record).delivered = true;
         }
         Some(())
     }
@@ -132,12 +133,15 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         // As a frame has it: the worker's path, and the lengths around each header, too.
         let label = known.content.label();
         weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
-        weight += if known.trouble.is_some() { REDELIVERED.len() as u64 + 22 } else { 0 };
+        weight += if known.failure_record.is_some() { REDELIVERED.len() as u64 + 22 } else { 0 };
         if weight > bytes && !found.is_empty() {
             break;
         }
         let mut headers = label.headers.clone();
-        let was_held = known.trouble.as_ref().is_some_and(|trouble| trouble.delivered || trouble.life > 1);
+        let was_held = known
+            .failure_record
+            .as_ref()
+            .is_some_and(|failure_record| failure_record.delivered || failure_record.life > 1);
         if was_held && cluster.follows(RULES_7) {
             headers.insert(REDELIVERED.into(), "true".into());
         } else {

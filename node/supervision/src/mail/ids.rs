@@ -88,7 +88,7 @@ impl Mailbox {
     pub fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
         while self.id_bytes > bytes && self.ended_ids.len() > IDS_KEPT {
             let is_early = self.ended_ids.get_min().is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
-            self.ledger.ids_forgotten += u64::from(is_early);
+            self.counters.ids_forgotten += u64::from(is_early);
             self.forget_oldest_id();
         }
     }

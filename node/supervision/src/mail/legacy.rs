@@ -57,7 +57,9 @@ impl Mail<'_> {
                     let mailbox = self.mailbox(&at);
                     let state = mailbox.messages.get(*number).map(|message| message.state);
                     if !matches!(state, Some(State::Held(_))) {
-                        mailbox.trouble(*number, |trouble| trouble.suspicion = Suspicion::Among(half));
+                        mailbox.failure_record(*number, |failure_record| {
+                            failure_record.suspicion = Suspicion::Among(half)
+                        });
                     }
                 }
             }

@@ -44,10 +44,10 @@ impl Mail<'_> {
             let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
             let (until, mailbox) = (self.now() + OUTAGE_SPREAD, self.mailbox(at));
             let counts = position < mailbox.spec.prefetch.saturating_add(UNREPORTED);
-            let losses = mailbox.trouble(*number, |trouble| {
-                trouble.accused = true;
-                trouble.node_losses += u32::from(counts);
-                trouble.node_losses
+            let losses = mailbox.failure_record(*number, |failure_record| {
+                failure_record.accused = true;
+                failure_record.node_losses += u32::from(counts);
+                failure_record.node_losses
             });
             match losses.filter(|losses| was_on_trial && *losses >= mailbox.spec.max_node_losses) {
                 Some(losses) => {
@@ -62,9 +62,10 @@ impl Mail<'_> {
 
     /// Whether the worker's node must show that it is alive before it gets this message. An older node cannot.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
-        let trouble = self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.trouble.as_ref());
+        let failure_record =
+            self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
         let node = || self.cluster.nodes.get(&self.cluster.run(worker)?.node);
-        trouble.is_some_and(|trouble| trouble.node_losses > 0)
+        failure_record.is_some_and(|failure_record| failure_record.node_losses > 0)
             && !self.is_legacy()
             && node().is_some_and(|node| node.rules >= RULES_7)
     }

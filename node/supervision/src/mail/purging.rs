@@ -61,7 +61,7 @@ impl Mail<'_> {
         let (now, is_id_free, mailbox) = (self.now(), self.has_rules_4(), self.mailbox(at));
         let Some(letter) = mailbox.dead.remove(&number) else { return };
         mailbox.bytes -= letter.weight();
-        mailbox.ledger.purged += 1;
+        mailbox.counters.purged += 1;
         if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
             mailbox.keys.held -= 1;
             mailbox.release_key(key);
@@ -73,7 +73,7 @@ impl Mail<'_> {
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
         self.end_message(at, number, Err("it was purged by an operator".into()), true);
-        self.mailbox(at).ledger.purged += 1;
+        self.mailbox(at).counters.purged += 1;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Content, Mailbox, Message, Queues, State, Suspicion, Trouble};
+use super::{Content, FailureRecord, Mailbox, Message, Queues, State, Suspicion};
 
 impl Queues {
     fn insert(&mut self, number: u64, message: &Message) {
@@ -48,8 +48,8 @@ impl Queues {
 impl Mailbox {
     /// Puts a message into the queue for the first time.
     pub(super) fn enqueue(&mut self, number: u64, content: Content) {
-        self.put(number, Message { content, trouble: None, state: State::Fresh });
-        self.ledger.enqueued += 1;
+        self.put(number, Message { content, failure_record: None, state: State::Fresh });
+        self.counters.enqueued += 1;
     }
 
     /// Adds a message. If its key has other messages, it waits behind them.
@@ -101,11 +101,11 @@ impl Mailbox {
     }
 
     /// Changes what a message went through. Only called with messages that are there.
-    pub(super) fn trouble<T>(&mut self, number: u64, change: impl FnOnce(&mut Trouble) -> T) -> Option<T> {
+    pub(super) fn failure_record<T>(&mut self, number: u64, change: impl FnOnce(&mut FailureRecord) -> T) -> Option<T> {
         let message = self.messages.get_mut(number)?;
         self.bytes -= message.weight();
         self.queues.remove(number, message);
-        let result = change(Arc::make_mut(message.trouble.get_or_insert_default()));
+        let result = change(Arc::make_mut(message.failure_record.get_or_insert_default()));
         self.queues.insert(number, message);
         self.bytes += message.weight();
         Some(result)
@@ -115,14 +115,14 @@ impl Mailbox {
 impl Message {
     /// The queue in which it waits. `delay` is the end of its delay. From `trial_at` node losses on, it needs a trial.
     pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
-        let Some(trouble) = &self.trouble else { return State::Fresh };
-        match trouble.suspicion {
-            _ if trouble.undecided > 0 => State::Undecided,
+        let Some(failure_record) = &self.failure_record else { return State::Fresh };
+        match failure_record.suspicion {
+            _ if failure_record.undecided > 0 => State::Undecided,
             _ if let Some(until) = delay => State::Delayed(until),
-            _ if trouble.node_losses >= trial_at => State::Risky,
+            _ if failure_record.node_losses >= trial_at => State::Risky,
             Suspicion::Among(_) => State::Suspect,
             Suspicion::Culprit => State::Culprit,
-            Suspicion::None if trouble.accused || trouble.life > 1 => State::Again,
+            Suspicion::None if failure_record.accused || failure_record.life > 1 => State::Again,
             Suspicion::None => State::Fresh,
         }
     }

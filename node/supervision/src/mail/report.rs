@@ -52,18 +52,18 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
     let oldest = mailbox.messages.values().find(|message| !matches!(message.state, State::Held(_)));
     MailboxRow {
         path: path.clone(),
-        enqueued: mailbox.ledger.enqueued,
-        done: mailbox.ledger.done,
+        enqueued: mailbox.counters.enqueued,
+        done: mailbox.counters.done,
         dead: mailbox.dead.len() as u64,
         waiting: mailbox.waiting(),
         in_flight: mailbox.in_flight(),
-        purged: mailbox.ledger.purged,
+        purged: mailbox.counters.purged,
         delayed: mailbox.queues.delayed.len() as u64,
         undecided: mailbox.queues.undecided.len() as u64,
         suspects: (mailbox.queues.suspects.len() + mailbox.queues.culprits.len() + mailbox.queues.risky.len()) as u64,
-        charged: mailbox.ledger.charged,
-        redelivered: mailbox.ledger.redelivered,
-        ids_forgotten: mailbox.ledger.ids_forgotten,
+        charged: mailbox.counters.charged,
+        redelivered: mailbox.counters.redelivered,
+        ids_forgotten: mailbox.counters.ids_forgotten,
         bytes: mailbox.bytes,
         max_messages: u64::from(mailbox.spec.max_messages),
         max_bytes: mailbox.spec.max_bytes,
@@ -281,7 +281,7 @@ fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<
 }
 
 fn scheduled_row(of: &Path, number: u64, (due, content): &(u64, Content), whole: bool) -> MessageRow {
-    let message = Message { content: content.clone(), trouble: None, state: State::Fresh };
+    let message = Message { content: content.clone(), failure_record: None, state: State::Fresh };
     let headers = marked_headers(content, whole, None, Some(*due));
     MessageRow { state: MessageState::Delayed, due: Some(*due), headers, ..message_row(of, number, &message, whole) }
 }
@@ -307,10 +307,10 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
 }
 
 fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> MessageRow {
-    let Message { content, trouble, state } = message;
+    let Message { content, failure_record, state } = message;
     let start = String::from_utf8_lossy(&content.payload.bytes()[..content.payload.len().min(PREVIEW_BYTES)]);
     let (payload, payload_base64) = if whole { payload(content) } else { (start.into(), None) };
-    let attempts = trouble.iter().filter(|_| whole).flat_map(|trouble| &trouble.attempts);
+    let attempts = failure_record.iter().filter(|_| whole).flat_map(|failure_record| &failure_record.attempts);
     MessageRow {
         id: content.shown_id(number),
         number,
@@ -334,7 +334,7 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         payload_base64,
         bytes: content.payload.len() as u64,
         attempts: attempts.map(|attempt| attempt_row(attempt, true)).collect(),
-        attempts_left_out: trouble.as_ref().map_or(0, |trouble| trouble.left_out),
+        attempts_left_out: failure_record.as_ref().map_or(0, |failure_record| failure_record.left_out),
         due: None,
     }
 }
@@ -370,7 +370,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
             return Ok(Asked::Unknown);
         }
         // What was given back was no try: its worker was stopped or moved, or did not begin.
-        let attempts = message.trouble.iter().flat_map(|trouble| &trouble.attempts);
+        let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
         let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
         return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX), last });
@@ -385,13 +385,13 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
 }
 
 fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
-    let DeadLetter { content, trouble, kind, why, at: _, wall, state, holds_key: _ } = letter;
+    let DeadLetter { content, failure_record, kind, why, at: _, wall, state, holds_key: _ } = letter;
     let (payload, payload_base64) = if whole { payload(content) } else { Default::default() };
     DeadLetterRow {
         id: content.shown_id(number),
         number,
         mailbox: of.clone(),
-        life: trouble.life,
+        life: failure_record.life,
         cause: *kind,
         why: why.clone(),
         died: *wall,
@@ -400,8 +400,8 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,
-        attempts: trouble.attempts.iter().map(|attempt| attempt_row(attempt, whole)).collect(),
-        attempts_left_out: trouble.left_out,
+        attempts: failure_record.attempts.iter().map(|attempt| attempt_row(attempt, whole)).collect(),
+        attempts_left_out: failure_record.left_out,
     }
 }
 

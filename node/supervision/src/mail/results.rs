@@ -87,7 +87,9 @@ impl Mail<'_> {
         let Delivery { mailbox: at, message: number, worker, .. } = held;
         self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
         self.charge_message(at, *number);
-        self.mailbox(at).trouble(*number, |trouble| (trouble.accused, trouble.suspicion) = (true, Suspicion::None));
+        self.mailbox(at).failure_record(*number, |failure_record| {
+            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None)
+        });
         // The failures of a run that is being replaced must not make its successor sick.
         if self.mailbox(at).workers[worker].is_ready() {
             self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
@@ -102,9 +104,9 @@ impl Mail<'_> {
     /// How long a message waits that its worker gave back though nobody asked it to: longer each time, or it would go round for ever at
     /// the speed of the log.
     fn rest(&mut self, at: &Path, number: u64) -> Duration {
-        let returns = self.mailbox(at).trouble(number, |trouble| {
-            trouble.returns = trouble.returns.saturating_add(1);
-            trouble.returns
+        let returns = self.mailbox(at).failure_record(number, |failure_record| {
+            failure_record.returns = failure_record.returns.saturating_add(1);
+            failure_record.returns
         });
         rest_after(returns.unwrap_or_default())
     }
@@ -120,8 +122,8 @@ impl Mail<'_> {
         self.legacy_handled(at, number, worker);
         self.end_message(at, number, reply, false);
         let mailbox = self.mailbox(at);
-        mailbox.ledger.done += 1;
-        mailbox.ledger.worked += now.saturating_sub(*delivered);
+        mailbox.counters.done += 1;
+        mailbox.counters.worked += now.saturating_sub(*delivered);
         mailbox.done_rate.count_many(now, 1);
         let has_setbacks = mailbox.worker(worker, |worker| {
             worker.done += 1;

@@ -123,6 +123,6 @@ impl Mailbox {
 
     /// How many messages have used up their attempts so far.
     fn spent(&self) -> u64 {
-        self.ledger.died.get(&DeathKind::Attempts).copied().unwrap_or_default()
+        self.counters.died.get(&DeathKind::Attempts).copied().unwrap_or_default()
     }
 }

@@ -92,7 +92,7 @@ impl Mail<'_> {
             Chore::PurgeWaiting => self.purge(at, number),
             Chore::SetAside => self.set_aside(at, number, DeathKind::Closed, CLOSED.into()),
             Chore::Review => {
-                if message.trouble.is_none() || matches!(message.state, State::Behind(_)) {
+                if message.failure_record.is_none() || matches!(message.state, State::Behind(_)) {
                     return false;
                 }
                 let charged = message.charged();

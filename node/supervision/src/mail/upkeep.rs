@@ -19,7 +19,7 @@ const FORGOTTEN_AT_ONCE: usize = 20_000;
 
 impl Mail<'_> {
     /// Delivers from every mailbox that changed, and notes when each is due next.
-    pub fn settle_mail(&mut self) {
+    pub fn deliver_changed(&mut self) {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
@@ -119,9 +119,9 @@ impl Mailbox {
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });
         let expiry = self.queues.expiring.get_min().map(|(time, _)| if *time > now { *time } else { soon });
-        let look = self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + LOOK_FOR_ROOM_EVERY);
-        let look = (!self.overfull_targets.is_empty()).then_some(look);
-        pauses.chain(expiry).chain(look).chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
+        let count_visit = self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + LOOK_FOR_ROOM_EVERY);
+        let count_visit = (!self.overfull_targets.is_empty()).then_some(count_visit);
+        pauses.chain(expiry).chain(count_visit).chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
     }
 
     fn forget_old(&mut self, now: Duration) {

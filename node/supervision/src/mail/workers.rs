@@ -8,7 +8,7 @@ use pando_protocol::mail::Readiness;
 use super::context::Mail;
 use super::crashes::QUIET_FOR;
 use super::{Mailbox, Pace, Worker, WorkerRun};
-use crate::probes::look;
+use crate::probes::count_visit;
 use crate::state::cluster::Run;
 use crate::state::event_facts::Recovery;
 
@@ -155,7 +155,7 @@ struct WorkerLimits {
 
 impl WorkerLimits {
     fn is_free(self, worker: &Worker) -> bool {
-        look();
+        count_visit();
         let Some(run) = &worker.run else { return false };
         !run.stopping && !run.alone && worker.held() < u64::from(self.credit(worker))
     }

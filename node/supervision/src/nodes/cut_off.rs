@@ -21,8 +21,8 @@ use crate::nodes::sessions::run_of;
 use crate::placement::choice::can_return;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, CutOffCopy, FailingCheck, HistoryEntry, ProcessPhase, Run, RunOutage, Stage};
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::event_facts::EventFacts;
-use crate::state::gates::GateStage;
 use crate::state::history::{chain, history_entry};
 use crate::state::queries::{free, is_drained};
 use crate::state::run_end::{MAX_WHY, RunEnd};
@@ -48,7 +48,7 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
 /// The copy that may still be running after `run` was lost. Its own process can only be alive if just the lease has ended.
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
-    let may_run = run.continues() && is_by_lease && is_wanted && !run.is_gated();
+    let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
     let Run { incarnation, since, stage, .. } = *run;
     run.replaces()
         .cloned()
@@ -72,8 +72,9 @@ impl Transition<'_> {
         }
         for (_, path) in self.cluster.placement.waiting().clone() {
             let is_here = self.cluster.copy_of(&path).is_some_and(|copy| copy.node == *name);
-            let has_no_place = || self.cluster.process(&path).is_some_and(|process| process.place.is_none());
-            if is_here && has_no_place() && can_return(self.view(), &path, name, id) {
+            let has_no_reservation =
+                || self.cluster.process(&path).is_some_and(|process| process.reservation.is_none());
+            if is_here && has_no_reservation() && can_return(self.view(), &path, name, id) {
                 self.reserve(&path, name.clone(), id);
             }
         }
@@ -97,12 +98,16 @@ impl Transition<'_> {
             self.take_off(path, &replacement);
         }
         self.stop_waiting(path);
-        self.release_place(path);
-        let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Passed };
+        self.release_reservation(path);
+        let dependency_stage = if self.cluster.dependencies(path).is_empty() {
+            DependencyStage::NoDependencies
+        } else {
+            DependencyStage::Passed
+        };
         let process = self.process_for_review(path);
         let run = continuing_run(&process.spec, *incarnation, name, id);
         let slots = run.slots;
-        process.phase = ProcessPhase::Assigned(Run { since, stage, gate, ..run });
+        process.phase = ProcessPhase::Assigned(Run { since, stage, dependency_stage, ..run });
         self.cluster.update_spread(path);
         if let Some(session) = self.session(name, id) {
             session.add_run(path, slots);
@@ -164,7 +169,7 @@ impl Cluster {
 fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> bool {
     let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else { return false };
     let assigned = cluster.run(path).filter(|run| run.node == *name).map_or(0, |run| run.slots);
-    let reserved = process.place.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
+    let reserved = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
     node.current == Some(id)
         && !is_drained(cluster, name)
         && process.spec.place.require.is_subset(&node.labels)
@@ -184,8 +189,8 @@ fn continuing_run(spec: &ProcessSpec, incarnation: Incarnation, node: &NodeName,
         failing: None,
         unready: None,
         stopping: None,
-        keep: true,
-        gate: GateStage::Ungated,
+        survives_disconnect: true,
+        dependency_stage: DependencyStage::NoDependencies,
         stop: None,
         outage: RunOutage::of(spec),
         plan: None,

@@ -12,7 +12,7 @@ use pando_protocol::session::{Desired, Ending, Wanted};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 
 use crate::state::cluster::Cluster;
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 
 /// What should run on `node` under `session`, from a state with the log index `index`. `None` where the session is over.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
@@ -41,7 +41,7 @@ impl Assignment {
 
 /// What the cluster wants of the run at `path`, if there is one.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
-    let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.is_gated())?);
+    let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.awaits_dependency())?);
     let (path, incarnation) = (path.clone(), run.incarnation);
     Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
         true => Assignment::End(Ending { path, incarnation, stop: run.stop }),
@@ -50,7 +50,7 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
             path,
             incarnation,
             after: run.after,
-            delay: if run.gate == GateStage::Passed { Duration::ZERO } else { run.delay },
+            delay: if run.dependency_stage == DependencyStage::Passed { Duration::ZERO } else { run.delay },
         }),
     })
 }

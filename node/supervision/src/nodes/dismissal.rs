@@ -12,19 +12,19 @@ impl Transition<'_> {
         for (name, id) in &sessions {
             self.close_session(name, *id);
         }
-        self.finish_departures();
+        self.finish_teardowns();
         for (name, id) in sessions {
             self.had_left(name, id);
-            self.finish_departures();
+            self.finish_teardowns();
         }
         for name in nodes.keys() {
             self.forget_node(name);
         }
     }
 
-    fn finish_departures(&mut self) {
-        while let Some(departure) = self.cluster.departures.first() {
-            self.continue_departure(departure.clone());
+    fn finish_teardowns(&mut self) {
+        while let Some(teardown) = self.cluster.teardowns.first() {
+            self.continue_teardown(teardown.clone());
         }
     }
 }

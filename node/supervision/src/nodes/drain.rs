@@ -22,7 +22,7 @@ impl Transition<'_> {
         let known = known_node(&self.cluster, name)?;
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
-        let reserved = known.sessions.values().flat_map(|session| &session.kept);
+        let reserved = known.sessions.values().flat_map(|session| &session.reserved);
         moves.extend(reserved.filter(|path| !is_held_or_removed(&self.cluster, path)).cloned());
         // A job finishes where it runs, and a child on every node ends, so these do not move.
         let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
@@ -108,8 +108,8 @@ impl Transition<'_> {
             self.end_session(name, session, "an operator says that its machine is gone");
         }
         // No run may outlive its node, so the remaining steps cannot wait.
-        while let Some(departure) = self.cluster.departures.iter().find(|departure| departure.node == *name) {
-            self.continue_departure(departure.clone());
+        while let Some(teardown) = self.cluster.teardowns.iter().find(|teardown| teardown.node == *name) {
+            self.continue_teardown(teardown.clone());
         }
         self.forget_node(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));

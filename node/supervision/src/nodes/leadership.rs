@@ -9,7 +9,7 @@ use crate::state::transition::Transition;
 impl Transition<'_> {
     /// Takes note of who leads and who votes, with an event for each change.
     pub fn note_leadership(&mut self, now: ReportedLeadership) -> Done {
-        let before = std::mem::replace(&mut self.cluster.records().head.standing, Arc::new(now.clone()));
+        let before = std::mem::replace(&mut self.cluster.records().head.leadership, Arc::new(now.clone()));
         if before.leader != now.leader
             && let Some(leader) = &now.leader
         {

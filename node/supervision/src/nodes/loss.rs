@@ -10,11 +10,11 @@ use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
 use crate::nodes::cut_off::cut_off_copy;
-use crate::placement::brake::{brakes, further_brakes};
+use crate::placement::start_rate_limit::{further_start_delays, start_delays};
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
-use crate::state::deferred::{Departure, DepartureKind};
-use crate::state::gates::GateStage;
+use crate::state::deferred::{SessionTeardown, TeardownKind};
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::queries::is_temporary;
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::steps::children_per_step;
@@ -48,7 +48,7 @@ impl Transition<'_> {
         if self.close_session(name, id) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
-        self.depart(name, id, DepartureKind::Lost(how.to_owned()));
+        self.begin_teardown(name, id, TeardownKind::Lost(how.to_owned()));
         if !is_ending(&self.cluster, id) {
             self.node(name).sessions.remove(&id);
         }
@@ -76,7 +76,7 @@ impl Transition<'_> {
             session.silent_for = silent_for;
         }
         self.event(EventKind::NodeLost, None, Some(name), format!("{name} lost: {LEASE_EXPIRED} · {runs}"));
-        self.depart(name, id, DepartureKind::LeaseExpired);
+        self.begin_teardown(name, id, TeardownKind::LeaseExpired);
     }
 
     /// The runner says that nothing runs under its session, and that nothing ever will.
@@ -85,7 +85,7 @@ impl Transition<'_> {
         session.leaving = true;
         // A runner that has used its session announces the shutdown first.
         let text = if session.observed == 1 {
-            self.depart(name, id, DepartureKind::NeverBegan);
+            self.begin_teardown(name, id, TeardownKind::NeverBegan);
             format!("{name} did not begin session {id}, which was granted too late")
         } else {
             format!("{name} left")
@@ -98,32 +98,32 @@ impl Transition<'_> {
     pub(super) fn had_left(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
-        self.depart(name, id, DepartureKind::Stopped);
+        self.begin_teardown(name, id, TeardownKind::Stopped);
         self.event(EventKind::NodeLeft, None, Some(name), format!("{name} had left: it is back"));
     }
 
-    fn depart(&mut self, name: &NodeName, id: SessionId, kind: DepartureKind) {
+    fn begin_teardown(&mut self, name: &NodeName, id: SessionId, kind: TeardownKind) {
         self.close_session(name, id);
         self.cluster.records().index.siblings.shutdowns.clear();
-        self.continue_departure(Departure { node: name.clone(), session: id, kind, after: None });
+        self.continue_teardown(SessionTeardown { node: name.clone(), session: id, kind, after: None });
     }
 
     /// Takes one step of a session that ends or shuts down.
-    pub fn continue_departure(&mut self, departure: Departure) {
-        let Departure { node: name, session: id, kind, after } = &departure;
+    pub fn continue_teardown(&mut self, teardown: SessionTeardown) {
+        let SessionTeardown { node: name, session: id, kind, after } = &teardown;
         let how = match kind {
-            DepartureKind::ShuttingDown => return self.continue_shutdown(&departure),
-            DepartureKind::LeaseExpired => Some(LEASE_EXPIRED),
-            DepartureKind::Lost(how) => Some(how.as_str()),
-            DepartureKind::Stopped | DepartureKind::NeverBegan => None,
+            TeardownKind::ShuttingDown => return self.continue_shutdown(&teardown),
+            TeardownKind::LeaseExpired => Some(LEASE_EXPIRED),
+            TeardownKind::Lost(how) => Some(how.as_str()),
+            TeardownKind::Stopped | TeardownKind::NeverBegan => None,
         };
-        let runs = self.next_runs(&departure);
+        let runs = self.next_runs(&teardown);
         // Only the first step sees the session as it was at its loss.
         let mut evidence = match how.filter(|_| after.is_none()) {
             Some(how) => self.weigh_loss(name, *id, &runs, how == LEASE_EXPIRED || how.ends_with(OBITUARY)),
             None => BTreeMap::new(),
         };
-        let has_expired = *kind == DepartureKind::LeaseExpired;
+        let has_expired = *kind == TeardownKind::LeaseExpired;
         if (has_expired || is_ending(&self.cluster, *id))
             && let Some(session) = self.session(name, *id)
         {
@@ -134,21 +134,21 @@ impl Transition<'_> {
         for path in kept {
             self.becomes_unreachable(path, name);
         }
-        let braked = if *kind == DepartureKind::NeverBegan { 0 } else { ended.len() };
-        let delays = if after.is_none() { brakes } else { further_brakes };
-        let mut delays = delays(self.cluster.records().head, braked).into_iter();
+        let delayed = if *kind == TeardownKind::NeverBegan { 0 } else { ended.len() };
+        let delays = if after.is_none() { start_delays } else { further_start_delays };
+        let mut delays = delays(self.cluster.records().head, delayed).into_iter();
         if let Some(how) = how.filter(|_| after.is_none()) {
             self.mail().mail_lost(name, *id, how);
-        } else if *kind == DepartureKind::Stopped {
+        } else if *kind == TeardownKind::Stopped {
             ended.iter().for_each(|path| self.mark_stopped(path));
         }
         for path in &ended {
             let over = match (how, delays.next()) {
-                (Some(how), Some(brake)) => {
+                (Some(how), Some(start_delay)) => {
                     let pause = evidence.remove(*path).map(|evidence| self.act_on_evidence(path, evidence));
-                    RunEnd::Lost { how: how.to_owned(), brake: brake.max(pause.unwrap_or_default()) }
+                    RunEnd::Lost { how: how.to_owned(), start_delay: start_delay.max(pause.unwrap_or_default()) }
                 }
-                (None, Some(brake)) => RunEnd::Stopped { brake },
+                (None, Some(start_delay)) => RunEnd::Stopped { start_delay },
                 (_, None) => RunEnd::NeverStarted,
             };
             if let Some(run) = self.cluster.run(path).cloned() {
@@ -158,7 +158,7 @@ impl Transition<'_> {
             }
         }
         if after.is_some() {
-            self.reserve_for_braked(name, ended.into_iter()); // The node may be back already.
+            self.reserve_for_delayed(name, ended.into_iter()); // The node may be back already.
         }
     }
 
@@ -168,7 +168,7 @@ impl Transition<'_> {
         let (at, is_temporary) = (self.now(), self.member(path).restart == Restart::Temporary);
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase
             && is_temporary
-            && run.gate != GateStage::Waiting
+            && run.dependency_stage != DependencyStage::Waiting
             && run.stage == Stage::Assigned
         {
             run.stage = Stage::Started { pid: 0, at };
@@ -178,14 +178,16 @@ impl Transition<'_> {
 
 /// Whether a session is over, and only waits for the steps that end its runs.
 pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
-    let goes_on = |kind: &DepartureKind| matches!(kind, DepartureKind::ShuttingDown | DepartureKind::LeaseExpired);
-    cluster.departures.iter().any(|departure| departure.session == id && !goes_on(&departure.kind))
+    let goes_on = |kind: &TeardownKind| matches!(kind, TeardownKind::ShuttingDown | TeardownKind::LeaseExpired);
+    cluster.teardowns.iter().any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
 }
 
 /// Whether a run still counts as running after its lease. With `"continue"` it does only if nothing would replace it.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
     let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
-    cluster.run(path).is_some_and(|run| run.keep && run.gate != GateStage::Waiting && !is_given_up(run))
+    cluster.run(path).is_some_and(|run| {
+        run.survives_disconnect && run.dependency_stage != DependencyStage::Waiting && !is_given_up(run)
+    })
 }
 
 /// The first few runs of a lost node, and how many more there were.

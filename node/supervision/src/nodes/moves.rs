@@ -9,8 +9,8 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
 
-use crate::placement::choice::{choose, has_place};
-use crate::placement::drained::keeps_way_back;
+use crate::placement::choice::{choose, has_reservation};
+use crate::placement::drained::has_drained_reservation;
 use crate::placement::fit::takes;
 use crate::placement::gathering::{ColocatedSet, taken_along};
 use crate::state::agenda::FollowUp;
@@ -29,7 +29,7 @@ use crate::versions::{RULES_3, RULES_6, RULES_7};
 
 impl Transition<'_> {
     /// Moves runs off drained nodes, and tries only those for which another node has room.
-    pub fn drain_into_free_room(&mut self) {
+    pub fn drain_into_free_slots(&mut self) {
         if !self.cluster.follows(RULES_3) {
             return self.try_every_move();
         }
@@ -38,9 +38,9 @@ impl Transition<'_> {
         let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         let mut stuck = BTreeSet::new();
         let now = self.now();
-        let is_cooling = self.cluster.placement.retry().is_some_and(|cooldown| cooldown.drains);
+        let is_delayed = self.cluster.placement.retry().is_some_and(|retry| retry.drains);
         while let Some(entry) = pass.next(&self.cluster) {
-            if is_cooling {
+            if is_delayed {
                 self.cluster.records().placement.skip_try(now);
                 return;
             }
@@ -99,7 +99,7 @@ impl Transition<'_> {
         if whole.as_ref().is_some_and(|whole| without_room.contains(whole)) {
             return;
         }
-        if !has_place(self.view(), path) && choose(self.view(), path).is_err() {
+        if !has_reservation(self.view(), path) && choose(self.view(), path).is_err() {
             self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path)); // Where others of it have no room for this one.
             without_room.extend(whole);
             return;
@@ -109,26 +109,26 @@ impl Transition<'_> {
             without_room.extend(whole);
             return;
         }
-        unstarted.retain(|path| !has_place(self.view(), path));
-        let needing = needing.into_iter().filter(|path| !has_place(self.view(), path));
+        unstarted.retain(|path| !has_reservation(self.view(), path));
+        let needing = needing.into_iter().filter(|path| !has_reservation(self.view(), path));
         let needing: Vec<Path> = needing.chain(unstarted.iter().cloned()).collect();
-        let ways_back = needing.iter().any(|path| keeps_way_back(&self.cluster, path));
-        let place_of = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()));
+        let drained_reservations = needing.iter().any(|path| has_drained_reservation(&self.cluster, path));
+        let place_of = |path: &Path| Some((path.clone(), self.cluster.process(path)?.reservation.clone()));
         let former: Vec<_> = needing.iter().filter_map(place_of).collect();
-        if self.find_places(needing).is_err() {
+        if self.reserve_all(needing).is_err() {
             without_room.extend(whole);
             return;
         }
         if !self.have_files_arrived(&leaving) {
-            former.iter().for_each(|(path, place)| self.give_back_place(path, place.as_ref()));
+            former.iter().for_each(|(path, place)| self.restore_reservation(path, place.as_ref()));
             without_room.extend(whole);
             return;
         }
         // They may have started after all. If they have not, their group finds the room again.
-        unstarted.iter().for_each(|path| drop(self.take_place(path)));
+        unstarted.iter().for_each(|path| drop(self.take_reservation(path)));
         self.count_work(leaving.len() * CHILD);
         // Who stays on the drained node may be waited for by one that fits there now.
-        if ways_back {
+        if drained_reservations {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
         for path in &leaving {
@@ -151,7 +151,8 @@ impl Transition<'_> {
         let mut have_arrived = true;
         for path in leaving {
             let process = self.cluster.process(path).filter(|process| process.spec.has_files());
-            let place = process.and_then(|process| process.place.clone()).filter(|_| self.cluster.follows(RULES_7));
+            let place =
+                process.and_then(|process| process.reservation.clone()).filter(|_| self.cluster.follows(RULES_7));
             if let Some(place) = place.filter(|_| self.cluster.healthy_run(path).is_some()) {
                 have_arrived &= self.aim_at(path, &place.node);
             }
@@ -180,7 +181,7 @@ impl Transition<'_> {
     /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
     pub fn gather_colocated(&mut self) {
         let waiting = self.agenda.take_gatherings();
-        let apart = self.apart_with_room();
+        let apart = self.apart_that_may_fit();
         for by in waiting.iter().chain(&apart) {
             self.gather(by);
         }
@@ -197,7 +198,7 @@ impl Transition<'_> {
     }
 
     /// The supervisors that were apart and may now be together, or have room to be.
-    fn apart_with_room(&mut self) -> Vec<Path> {
+    fn apart_that_may_fit(&mut self) -> Vec<Path> {
         if self.cluster.placement.apart().is_empty() || !self.cluster.follows(RULES_3) {
             return self.cluster.placement.apart().iter().cloned().collect();
         }
@@ -281,13 +282,13 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
             // The first is looked at first: its group takes along what those of the later ones do.
             joining.extend(leave.into_iter().rev());
             let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
-            needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_place(cluster, below)));
+            needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)));
         }
         if taken_along.contains(&path) {
             continue; // With one before it.
         }
         for with in restarting_with(cluster, &path) {
-            if !stays_or_has_place(cluster, &with) {
+            if !stays_or_has_reservation(cluster, &with) {
                 if is_to_leave(cluster, &with) {
                     joining.push(with.clone());
                 }
@@ -342,8 +343,9 @@ fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Pat
     let last = known.entry(group).or_insert_with_key(|group| {
         let (mut needed, room) = (0, open_nodes(cluster).map(|(_, node)| free(node)).sum());
         let last = supervisor.children.iter().rev().map(|id| group.child(id)).find(|member| {
-            let moves =
-                is_to_leave(cluster, member) && !is_temporary(cluster, member) && !stays_or_has_place(cluster, member);
+            let moves = is_to_leave(cluster, member)
+                && !is_temporary(cluster, member)
+                && !stays_or_has_reservation(cluster, member);
             needed += cluster.process(member).filter(|_| moves).map_or(0, |process| u64::from(process.spec.slots));
             needed > room
         });
@@ -359,11 +361,11 @@ fn is_to_leave(cluster: &Cluster, path: &Path) -> bool {
 }
 
 /// Whether the next run of a process has room without our doing: where it runs, or where it is kept.
-fn stays_or_has_place(cluster: &Cluster, path: &Path) -> bool {
+fn stays_or_has_reservation(cluster: &Cluster, path: &Path) -> bool {
     let Some(process) = cluster.process(path) else { return true };
     let takes_work =
         |node, session| cluster.nodes.get(node).is_some_and(|node| !node.drained && node.current == Some(session));
-    let place = process.place.as_ref().is_some_and(|place| takes_work(&place.node, place.session));
+    let place = process.reservation.as_ref().is_some_and(|place| takes_work(&place.node, place.session));
     place || cluster.run(path).is_some_and(|run| takes_work(&run.node, run.session))
 }
 
@@ -380,7 +382,7 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     let may_restart_there = |run: &Run| returns(run.stopping) || run.stopping == Some(StopReason::Supervisor);
     let stays_on = |path: &Path| {
         let process = cluster.process(path)?;
-        let (node, session) = match (&process.place, &process.phase) {
+        let (node, session) = match (&process.reservation, &process.phase) {
             (Some(place), _) => (&place.node, place.session),
             (None, ProcessPhase::Assigned(run)) if may_restart_there(run) => (&run.node, run.session),
             (None, _) => return None,

@@ -70,7 +70,7 @@ impl Transition<'_> {
             request;
         let id = SessionId(self.cluster.head.next_session);
         self.cluster.records().head.next_session += 1;
-        self.release_places_on(&name);
+        self.release_reservations_on(&name);
         let session = Session { nonce, since: self.now(), ..Session::default() };
         let known = self.cluster.nodes.get(&name);
         let (losses, drained) = known.map_or((0, false), |known| (known.losses, known.drained));
@@ -93,7 +93,7 @@ impl Transition<'_> {
         };
         let others_may_come = others_may_come(&self.cluster, &name);
         self.insert_node(&name, node);
-        self.reserve_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
+        self.reserve_for_delayed(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
         self.reserve_for_copies(&name, id);
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
@@ -143,7 +143,7 @@ impl Transition<'_> {
             Observation::Ready { path, incarnation } => self.run_ready(&path, incarnation, node, id),
             Observation::Exited { path, incarnation, exit, started } => {
                 // A run whose lease has expired ends as lost, even if its step has not come yet.
-                let counts = |run: &Run| run.keep || !self.cluster.is_unreachable(run);
+                let counts = |run: &Run| run.survives_disconnect || !self.cluster.is_unreachable(run);
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id).filter(counts) {
                     self.run_over(&path, run, RunEnd::Exited { exit, started });
                     self.stop_next_run(&path, node, id);

@@ -9,7 +9,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use crate::command::EventKind;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::StopReason;
-use crate::state::deferred::{Departure, DepartureKind};
+use crate::state::deferred::{SessionTeardown, TeardownKind};
 use crate::state::steps::{CHILD, children_per_step};
 use crate::state::subtree::within;
 use crate::state::text::quantity;
@@ -35,47 +35,50 @@ impl Transition<'_> {
     pub(super) fn close_session(&mut self, name: &NodeName, id: SessionId) -> bool {
         let was_current = self.node(name).current.take_if(|current| *current == id).is_some();
         if was_current {
-            self.release_places_on(name);
+            self.release_reservations_on(name);
         }
         was_current
     }
 
     /// If a node shuts down, this stops the last run of each tree there. Steps that are under way begin again.
     pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
-        let kind = DepartureKind::ShuttingDown;
-        let is_lost = self.cluster.departures.iter().any(|other| other.session == id && other.kind != kind);
+        let kind = TeardownKind::ShuttingDown;
+        let is_lost = self.cluster.teardowns.iter().any(|other| other.session == id && other.kind != kind);
         if !is_lost && self.cluster.session(name, id).is_some_and(|session| session.leaving) {
             self.cluster.records().index.siblings.shutdowns.clear();
-            self.continue_shutdown(&Departure { node: name.clone(), session: id, kind, after: None });
+            self.continue_shutdown(&SessionTeardown { node: name.clone(), session: id, kind, after: None });
         }
     }
 
-    pub(super) fn continue_shutdown(&mut self, departure: &Departure) {
-        let runs = self.next_runs(departure);
+    pub(super) fn continue_shutdown(&mut self, teardown: &SessionTeardown) {
+        let runs = self.next_runs(teardown);
         for path in &runs {
             self.mail().worker_stops(path);
         }
         let mut one_per_tree: Vec<&Path> = runs.iter().collect();
         one_per_tree.dedup_by_key(|run| (*run).ancestors().last());
         for tree in one_per_tree.into_iter().map(Path::tree).collect::<BTreeSet<_>>() {
-            let Some(next) = self.next_to_stop(Path::root(&tree), &departure.node, departure.session) else { continue };
+            let Some(next) = self.next_to_stop(Path::root(&tree), &teardown.node, teardown.session) else { continue };
             within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
         }
     }
 
     /// The runs that this step of a departure visits. If more are left, the departure is queued for another step.
-    pub(super) fn next_runs(&mut self, departure: &Departure) -> OrdSet<Path> {
-        self.cluster.records().departures.retain(|other| other.session != departure.session);
-        let Some(session) = self.cluster.session(&departure.node, departure.session) else { return OrdSet::new() };
-        if departure.after.is_none() && session.assigned.len() <= children_per_step(&self.cluster) {
+    pub(super) fn next_runs(&mut self, teardown: &SessionTeardown) -> OrdSet<Path> {
+        self.cluster.records().teardowns.retain(|other| other.session != teardown.session);
+        let Some(session) = self.cluster.session(&teardown.node, teardown.session) else { return OrdSet::new() };
+        if teardown.after.is_none() && session.assigned.len() <= children_per_step(&self.cluster) {
             let runs = session.assigned.clone();
             self.count_work(runs.len() * CHILD);
             return runs;
         }
-        let mut left = session.assigned.range((departure.after.clone().map_or(Unbounded, Excluded), Unbounded));
+        let mut left = session.assigned.range((teardown.after.clone().map_or(Unbounded, Excluded), Unbounded));
         let runs: OrdSet<Path> = left.by_ref().take(children_per_step(&self.cluster)).cloned().collect();
         if left.next().is_some() {
-            self.cluster.records().departures.push(Departure { after: runs.get_max().cloned(), ..departure.clone() });
+            self.cluster
+                .records()
+                .teardowns
+                .push(SessionTeardown { after: runs.get_max().cloned(), ..teardown.clone() });
         }
         self.count_work(runs.len() * CHILD);
         runs

@@ -13,7 +13,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use crate::nodes::loss::LEASE_EXPIRED;
-use crate::placement::brake::further_brakes;
+use crate::placement::start_rate_limit::further_start_delays;
 use crate::state::cluster::{Cluster, Run};
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
@@ -54,8 +54,8 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        let brake = further_brakes(self.cluster.records().head, 1).pop().unwrap_or_default();
-        self.run_over(path, run, RunEnd::Lost { how: how.into(), brake });
+        let start_delay = further_start_delays(self.cluster.records().head, 1).pop().unwrap_or_default();
+        self.run_over(path, run, RunEnd::Lost { how: how.into(), start_delay });
     }
 }
 

@@ -125,7 +125,7 @@ impl<'c> NodeLoss<'c> {
 
     fn evidence_against(&self, path: &Path) -> Option<LossEvidence> {
         let (cluster, at) = (&self.cluster, self.cluster.head.now);
-        let run = cluster.run(path).filter(|run| !run.is_gated())?;
+        let run = cluster.run(path).filter(|run| !run.awaits_dependency())?;
         let ran = run.lasted(at)?;
         let is_exempt = suspected_after(cluster, path).is_none() || is_temporary(cluster, path);
         if is_exempt || ran > LONGEST_FUSE || is_held_or_removed(cluster, path) {

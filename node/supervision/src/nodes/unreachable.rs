@@ -48,7 +48,7 @@ impl Transition<'_> {
             };
             let was_silent = session.silent;
             let is_left = |path: &Path| {
-                let run = self.cluster.run(path).filter(|run| run.keep);
+                let run = self.cluster.run(path).filter(|run| run.survives_disconnect);
                 run.is_some_and(|run| {
                     left.contains(&Ending { path: path.clone(), incarnation: run.incarnation, stop: None })
                 })

@@ -6,12 +6,14 @@ use std::time::Duration;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 
 use crate::command::EventKind;
-use crate::placement::choice::{choose, has_place};
-use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
+use crate::placement::choice::{choose, has_reservation};
+use crate::placement::drained::{
+    beside_those_that_wait_for_it, can_use_drained_reservation, drained_reservations, has_drained_reservation,
+};
 use crate::placement::reservations::no_place;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, RunOutage, Stage};
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::groups::{Requirements, colocated_by, processes_to_start, stays_with};
 use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
@@ -32,15 +34,15 @@ impl Transition<'_> {
     }
 
     fn place_process(&mut self, path: &Path) -> Result<(), String> {
-        let is_reserved = self.cluster.process(path).is_some_and(|process| process.place.is_some());
-        let has_place = is_reserved && has_place(self.view(), path);
-        let keeps_way_back = is_reserved && keeps_way_back(&self.cluster, path);
-        let has_way_back = keeps_way_back && has_way_back(self.view(), path);
-        let kept = if is_reserved { self.take_place(path) } else { None };
+        let is_reserved = self.cluster.process(path).is_some_and(|process| process.reservation.is_some());
+        let has_reservation = is_reserved && has_reservation(self.view(), path);
+        let has_drained_reservation = is_reserved && has_drained_reservation(&self.cluster, path);
+        let can_use_drained_reservation = has_drained_reservation && can_use_drained_reservation(self.view(), path);
+        let kept = if is_reserved { self.take_reservation(path) } else { None };
         let (node, session) = match kept {
-            Some(kept) if has_place => kept,
+            Some(kept) if has_reservation => kept,
             kept => match (self.choose_node_once(path), kept) {
-                (Err(reason), Some((node, session))) if keeps_way_back && !has_way_back => {
+                (Err(reason), Some((node, session))) if has_drained_reservation && !can_use_drained_reservation => {
                     self.reserve(path, node, session); // Others that it stays with are elsewhere, for now.
                     return Err(reason);
                 }
@@ -49,8 +51,10 @@ impl Transition<'_> {
                     if kept.is_some() {
                         self.agenda.add(FollowUp::OfferFreeSlots);
                     }
-                    let back =
-                        || kept.filter(|_| has_way_back).or_else(|| beside_those_that_wait_for_it(self.view(), path));
+                    let back = || {
+                        kept.filter(|_| can_use_drained_reservation)
+                            .or_else(|| beside_those_that_wait_for_it(self.view(), path))
+                    };
                     chosen.or_else(|reason| back().ok_or(reason))?
                 }
             },
@@ -118,14 +122,19 @@ impl Transition<'_> {
         self.cluster.records().head.next_incarnation += 1;
         self.count_work(CHILD);
         self.agenda.child_assigned(path);
-        let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Waiting };
-        if gate == GateStage::Waiting {
+        let dependency_stage = if self.cluster.dependencies(path).is_empty() {
+            DependencyStage::NoDependencies
+        } else {
+            DependencyStage::Waiting
+        };
+        if dependency_stage == DependencyStage::Waiting {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }
         let since = self.now();
-        self.take_place(path);
+        self.take_reservation(path);
         let process = self.process(path);
-        let (slots, keep) = (process.spec.slots, process.spec.on_disconnect.outlives_lease());
+        let slots = process.spec.slots;
+        let survives_disconnect = process.spec.on_disconnect.outlives_lease();
         let run = Run {
             incarnation,
             node: node.clone(),
@@ -138,8 +147,8 @@ impl Transition<'_> {
             failing: None,
             unready: None,
             stopping: None,
-            keep,
-            gate,
+            survives_disconnect,
+            dependency_stage,
             stop: None,
             outage: RunOutage::of(&process.spec),
             plan: None,
@@ -158,8 +167,9 @@ impl Transition<'_> {
 /// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
 /// below that supervisor, whereas the answer for one process is remembered for all of its kind.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
-    colocated_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
+    colocated_by(cluster, group)
+        .filter(|_| cluster.follows(RULES_3) && drained_reservations(cluster).next().is_none())?;
     let starting = processes_to_start(cluster, group);
-    let has_place = |path: &Path| cluster.process(path).is_some_and(|process| process.place.is_some());
-    starting.first().filter(|_| !starting.iter().any(has_place)).cloned()
+    let has_reservation = |path: &Path| cluster.process(path).is_some_and(|process| process.reservation.is_some());
+    starting.first().filter(|_| !starting.iter().any(has_reservation)).cloned()
 }

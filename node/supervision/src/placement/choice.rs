@@ -174,12 +174,12 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 /// Whether a child whose run ended can be restarted where it ran: on a drained node only where no other could take it. A
 /// move may wait for room, a restart must not.
 pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
-    let could_leave = || has_place(view, path) || choose(view, path).is_ok();
+    let could_leave = || has_reservation(view, path) || choose(view, path).is_ok();
     can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
 }
 
 /// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
-pub(crate) fn has_place(view: CachedView<'_>, path: &Path) -> bool {
+pub(crate) fn has_reservation(view: CachedView<'_>, path: &Path) -> bool {
     is_reserved(view, path, false)
 }
 
@@ -192,7 +192,7 @@ pub fn is_reserved(view: CachedView<'_>, path: &Path, on_drained: bool) -> bool 
 
 /// The room that is kept for a child under the current session of a node: of one that is drained, or of one that takes work.
 pub(crate) fn reserved_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Reservation> {
-    let place = cluster.process(path)?.place.as_ref()?;
+    let place = cluster.process(path)?.reservation.as_ref()?;
     let node = cluster.nodes.get(&place.node)?;
     (node.current == Some(place.session) && node.drained == drained).then_some(place)
 }

@@ -98,7 +98,7 @@ impl Colocation<'_> {
 
 /// The slots of a node that a process takes, or that are kept for it there.
 fn taken_on(name: &NodeName, process: &Process) -> u64 {
-    let place = process.place.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
+    let place = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
     let run = match &process.phase {
         ProcessPhase::Assigned(run) if run.node == *name => run.slots,
         ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) | ProcessPhase::Down(_) => 0,

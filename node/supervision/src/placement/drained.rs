@@ -17,26 +17,26 @@ use crate::state::subtree::within;
 
 /// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
 /// where no other node can take it.
-pub(crate) fn has_way_back(view: CachedView<'_>, path: &Path) -> bool {
+pub(crate) fn can_use_drained_reservation(view: CachedView<'_>, path: &Path) -> bool {
     is_reserved(view, path, true)
 }
 
 /// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
-pub(crate) fn keeps_way_back(cluster: &Cluster, path: &Path) -> bool {
+pub(crate) fn has_drained_reservation(cluster: &Cluster, path: &Path) -> bool {
     reserved_on(cluster, path, true).is_some()
 }
 
 /// The children for which a drained node keeps room.
-pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
+pub(crate) fn drained_reservations(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     let drained = cluster.nodes.values().filter(|node| node.drained);
-    drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.kept)
+    drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.reserved)
 }
 
 /// The temporary members of a child's group for which a drained node keeps room.
-pub(crate) fn temporary_ways_back(cluster: &Cluster, path: &Path) -> Vec<Path> {
+pub(crate) fn temporary_drained_reservations(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(group) = group_of(cluster, path) else { return Vec::new() };
     let sessions = cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
-    let members = sessions.flat_map(|session| within(&session.kept, &group));
+    let members = sessions.flat_map(|session| within(&session.reserved, &group));
     members.filter(|member| is_temporary(cluster, member)).cloned().collect()
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTre
 /// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
 /// would wait for it.
 pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
-    if !has_room_on_a_drained_node(view.cluster, path) {
+    if !fits_a_drained_node(view.cluster, path) {
         return None;
     }
     let waiting = waiting_for(view.cluster, path);
@@ -74,7 +74,7 @@ pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -
 
 /// Room on a drained node to which others go back that a child stays together with.
 pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
-    has_room_on_a_drained_node(view.cluster, path).then_some(())?;
+    fits_a_drained_node(view.cluster, path).then_some(())?;
     let colocation = colocation(view, path)?;
     first_to_return_to(view, path, colocation.left_behind_on())
 }
@@ -83,7 +83,7 @@ pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> O
 /// none that goes back elsewhere.
 pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
     let cluster = view.cluster;
-    has_room_on_a_drained_node(cluster, path).then_some(())?;
+    fits_a_drained_node(cluster, path).then_some(())?;
     let colocation = colocation(view, path);
     if colocation.as_ref().is_some_and(|together| together.left_behind_on().next().is_some()) {
         return None;
@@ -97,7 +97,7 @@ pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Pa
 }
 
 /// Asked first, since it takes no look at others: most of those that wait have none.
-fn has_room_on_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
+fn fits_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
     let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drained);
     drained
         .any(|(name, node)| node.current.is_some_and(|session| can_return_alone(cluster.into(), path, name, session)))
@@ -119,7 +119,7 @@ fn first_to_return_to<'n>(
 pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
     // The callers only look for ways back among the result.
-    if ways_back(cluster).next().is_none() {
+    if drained_reservations(cluster).next().is_none() {
         return found;
     }
     while let Some(above) = at.parent() {

@@ -74,7 +74,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let preferred = all.iter().map(|process| process.spec.place.prefer.intersection(&node.labels).count()).sum();
     let penalties = all.iter().filter_map(|process| process.refusals.get(name));
     let penalty = penalties.map(|refusal| refusal.count_at(cluster.head.now)).fold(0, u32::saturating_add);
-    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
+    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.reserved.len()).sum();
     let incoming = cluster.incoming(name) as usize;
     let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name && !matches!(to.files, FileArrival::Failed(_))));
     Rank {

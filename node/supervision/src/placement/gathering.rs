@@ -90,7 +90,8 @@ impl<'a> ColocatedSet<'a> {
         let (staying, coming): (Vec<_>, Vec<_>) = self.needing.iter().partition(|(path, _)| is_there(path));
         let slots =
             |all: &[&(Path, &Process)]| all.iter().map(|(_, process)| u64::from(process.spec.slots)).sum::<u64>();
-        let kept = coming.iter().filter_map(|(_, process)| process.place.as_ref()).filter(|place| place.node == *name);
+        let kept =
+            coming.iter().filter_map(|(_, process)| process.reservation.as_ref()).filter(|place| place.node == *name);
         let free = free(node) + kept.map(|place| u64::from(place.slots)).sum::<u64>();
         if slots(&coming) > free {
             let (needed, free) = (slots(&coming) + slots(&staying), free + slots(&staying));

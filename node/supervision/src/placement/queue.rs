@@ -19,7 +19,7 @@ const ANNOUNCED_ONE_BY_ONE: usize = 8;
 
 impl Transition<'_> {
     /// Puts a child into the queue for a place, not before `after` from now.
-    pub fn wait_for_place(&mut self, path: &Path, after: Duration) {
+    pub fn wait_for_node(&mut self, path: &Path, after: Duration) {
         let not_before = self.now().saturating_add(after);
         let pending = self.enqueue(path, not_before);
         self.process(path).phase = ProcessPhase::Pending(pending);

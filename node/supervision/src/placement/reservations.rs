@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all, has_place};
+use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all, has_reservation};
 use crate::placement::drained::{
-    beside_its_group, beside_those_it_stays_with, going_back, keeps_way_back, waiting_for,
+    beside_its_group, beside_those_it_stays_with, going_back, has_drained_reservation, waiting_for,
 };
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Reservation, Run};
@@ -23,13 +23,13 @@ use crate::state::transition::Transition;
 impl Transition<'_> {
     /// Keeps room on a node for the next run of a child.
     pub fn reserve(&mut self, path: &Path, node: NodeName, session: SessionId) {
-        self.take_place(path);
+        self.take_reservation(path);
         let process = self.process(path);
         let slots = process.spec.slots;
-        process.place = Some(Reservation { node: node.clone(), session, slots });
+        process.reservation = Some(Reservation { node: node.clone(), session, slots });
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
-            session.kept.insert(path.clone());
+            session.reserved.insert(path.clone());
             session.used = session.used.saturating_add(slots);
         }
     }
@@ -37,60 +37,60 @@ impl Transition<'_> {
     /// Keeps the room that a run took which has just ended, where its node can take the next one too; on a drained node as a
     /// way back. One that has a place already goes there.
     pub fn reserve_same_node(&mut self, path: &Path, run: &Run) {
-        if !has_place(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
+        if !has_reservation(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
             self.reserve(path, run.node.clone(), run.session);
         }
     }
 
     /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
     /// that it stays together with: they may come back, too.
-    pub fn reserve_way_back(&mut self, path: &Path, run: &Run) {
-        let is_needed = is_drained(&self.cluster, &run.node) && !has_place(self.view(), path);
+    pub fn reserve_on_drained_node(&mut self, path: &Path, run: &Run) {
+        let is_needed = is_drained(&self.cluster, &run.node) && !has_reservation(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
             self.reserve(path, run.node.clone(), run.session);
         }
     }
 
     /// The room that was kept for a child. From here on it is not kept any more.
-    pub fn take_place(&mut self, path: &Path) -> Option<(NodeName, SessionId)> {
-        self.cluster.process(path)?.place.as_ref()?;
-        let Reservation { node, session, slots } = self.process(path).place.take()?;
+    pub fn take_reservation(&mut self, path: &Path) -> Option<(NodeName, SessionId)> {
+        self.cluster.process(path)?.reservation.as_ref()?;
+        let Reservation { node, session, slots } = self.process(path).reservation.take()?;
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
-            session.kept.remove(path);
+            session.reserved.remove(path);
             session.used -= slots;
         }
         Some((node, session))
     }
 
     /// Gives up the room that is kept for a child.
-    pub fn release_place(&mut self, path: &Path) {
-        if self.take_place(path).is_some() {
+    pub fn release_reservation(&mut self, path: &Path) {
+        if self.take_reservation(path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
 
     /// Gives up the room that is kept for a member and all below it.
-    pub fn release_places_below(&mut self, path: &Path) {
-        for below in with_place_below(&self.cluster, path) {
-            self.release_place(&below);
+    pub fn release_reservations_below(&mut self, path: &Path) {
+        for below in reserved_below(&self.cluster, path) {
+            self.release_reservation(&below);
         }
     }
 
     /// The same, but for ways back: who stops may start again.
-    pub fn release_new_places_below(&mut self, path: &Path) {
-        for below in with_place_below(&self.cluster, path) {
-            if !keeps_way_back(&self.cluster, &below) {
-                self.release_place(&below);
+    pub fn release_new_reservations_below(&mut self, path: &Path) {
+        for below in reserved_below(&self.cluster, path) {
+            if !has_drained_reservation(&self.cluster, &below) {
+                self.release_reservation(&below);
             }
         }
     }
 
     /// Gives up the room that is kept under every session of a node.
-    pub fn release_places_on(&mut self, node: &NodeName) {
+    pub fn release_reservations_on(&mut self, node: &NodeName) {
         let Some(known) = self.cluster.nodes.get(node) else { return };
-        let kept: Vec<Path> = known.sessions.values().flat_map(|session| session.kept.iter().cloned()).collect();
-        kept.iter().for_each(|path| self.release_place(path));
+        let kept: Vec<Path> = known.sessions.values().flat_map(|session| session.reserved.iter().cloned()).collect();
+        kept.iter().for_each(|path| self.release_reservation(path));
     }
 
     /// Keeps places for all processes that start with a group; those that have one keep it. All that comes from drained nodes
@@ -102,15 +102,15 @@ impl Transition<'_> {
         let starting = processes_to_start(&self.cluster, group);
         let waiting = waiting_for(&self.cluster, group);
         for path in &starting {
-            if !has_place(self.view(), path) && !keeps_way_back(&self.cluster, path) {
-                self.release_place(path);
+            if !has_reservation(self.view(), path) && !has_drained_reservation(&self.cluster, path) {
+                self.release_reservation(path);
             }
         }
-        let place = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()?));
+        let place = |path: &Path| Some((path.clone(), self.cluster.process(path)?.reservation.clone()?));
         let former: BTreeMap<Path, Reservation> = starting.iter().filter_map(place).collect();
-        let without = starting.iter().filter(|path| !has_place(self.view(), path)).cloned().collect();
-        let found = self.find_places(without).or_else(|reason| {
-            let goes_back = waiting.iter().any(|path| keeps_way_back(&self.cluster, path))
+        let without = starting.iter().filter(|path| !has_reservation(self.view(), path)).cloned().collect();
+        let found = self.reserve_all(without).or_else(|reason| {
+            let goes_back = waiting.iter().any(|path| has_drained_reservation(&self.cluster, path))
                 || !going_back(self.view(), &starting).is_empty();
             if goes_back { self.go_back(&starting, &waiting) } else { Err(reason) }
         });
@@ -119,11 +119,11 @@ impl Transition<'_> {
         } else {
             // Not those of others of the group, which are on the move.
             for path in &starting {
-                let place = self.cluster.process(path).and_then(|process| process.place.clone());
+                let place = self.cluster.process(path).and_then(|process| process.reservation.clone());
                 match (place, former.get(path)) {
-                    (Some(place), Some(was)) if place == *was && keeps_way_back(&self.cluster, path) => {}
-                    (Some(place), Some(was)) if place == *was => self.release_place(path),
-                    (_, was) => self.give_back_place(path, was),
+                    (Some(place), Some(was)) if place == *was && has_drained_reservation(&self.cluster, path) => {}
+                    (Some(place), Some(was)) if place == *was => self.release_reservation(path),
+                    (_, was) => self.restore_reservation(path, was),
                 }
             }
         }
@@ -131,8 +131,8 @@ impl Transition<'_> {
     }
 
     /// Gives up what a child was found a moment ago, without a word: nobody was refused for its sake. What it had before it has again.
-    pub fn give_back_place(&mut self, path: &Path, former: Option<&Reservation>) {
-        self.take_place(path);
+    pub fn restore_reservation(&mut self, path: &Path, former: Option<&Reservation>) {
+        self.take_reservation(path);
         if let Some(Reservation { node, session, .. }) = former {
             self.reserve(path, node.clone(), *session);
         }
@@ -143,18 +143,18 @@ impl Transition<'_> {
     ///
     /// # Errors
     /// What is missing. Then all is kept as before.
-    pub fn find_places(&mut self, paths: Vec<Path>) -> Result<(), String> {
-        self.find_places_by(paths, |change, path| choose(change.view(), path))
+    pub fn reserve_all(&mut self, paths: Vec<Path>) -> Result<(), String> {
+        self.reserve_all_by(paths, |change, path| choose(change.view(), path))
     }
 
-    fn find_places_by(
+    fn reserve_all_by(
         &mut self,
         paths: Vec<Path>,
         pick: impl Fn(&Self, &Path) -> Result<(NodeName, SessionId), String>,
     ) -> Result<(), String> {
         let mut former = Vec::new();
         for path in &paths {
-            former.extend(self.take_place(path).map(|(node, session)| (path.clone(), node, session)));
+            former.extend(self.take_reservation(path).map(|(node, session)| (path.clone(), node, session)));
         }
         let mut kept = Vec::new();
         for path in in_order_of_choice(self.view(), paths) {
@@ -165,7 +165,7 @@ impl Transition<'_> {
                 }
                 Err(reason) => {
                     // Those of a moment ago are given up without a word: nobody was refused for their sake.
-                    kept.iter().for_each(|path| drop(self.take_place(path)));
+                    kept.iter().for_each(|path| drop(self.take_reservation(path)));
                     former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
                 }
@@ -180,7 +180,8 @@ impl Transition<'_> {
         let back: Vec<Path> = starting.iter().chain(waiting).cloned().collect();
         let without = |change: &Self| {
             let going_back = going_back(change.view(), starting);
-            let without = starting.iter().filter(|path| !going_back.contains(path) && !has_place(change.view(), path));
+            let without =
+                starting.iter().filter(|path| !going_back.contains(path) && !has_reservation(change.view(), path));
             without.cloned().collect::<Vec<_>>()
         };
         let pick = |change: &Self, path: &Path| {
@@ -189,9 +190,9 @@ impl Transition<'_> {
                 .map_or_else(|| choose(change.view(), path), Ok)
                 .or_else(|reason| beside_its_group(change.view(), path, &back).ok_or(reason))
         };
-        self.find_places_by(without(self), pick)?;
+        self.reserve_all_by(without(self), pick)?;
         // Where something had to go elsewhere, what stays together with it goes there too.
-        self.find_places_by(without(self), pick)
+        self.reserve_all_by(without(self), pick)
     }
 }
 
@@ -201,9 +202,9 @@ pub(crate) fn no_place(path: &Path, reason: &str) -> String {
 }
 
 /// Those at and below `path` for whom room is kept.
-fn with_place_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
+fn reserved_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
-    sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
+    sessions.flat_map(|session| within(&session.reserved, path)).cloned().collect()
 }
 
 fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::can_return;
-use crate::placement::drained::ways_back;
+use crate::placement::drained::drained_reservations;
 use crate::state::cluster::{Cluster, Group, Supervisor};
 use crate::state::groups::{colocated_by, stays_with};
 use crate::state::index::{Ticket, lost_node, turn};
@@ -55,7 +55,7 @@ impl Transition<'_> {
 
     /// Offers the free room to everything that waits for it.
     /// Returns whether the step has work left for moves.
-    pub fn offer_room(&mut self) -> bool {
+    pub fn offer_free_slots(&mut self) -> bool {
         if !self.cluster.follows(RULES_3) {
             self.try_each();
             return true;
@@ -65,7 +65,7 @@ impl Transition<'_> {
         }
         self.update_index();
         let mut pass = self.cluster.index.waiting.pass(&self.cluster);
-        for group in starting_with_ways_back(&self.cluster) {
+        for group in starting_with_drained_reservations(&self.cluster) {
             self.cluster.index.waiting.within(&group).for_each(|turn| pass.include(turn));
         }
         while let Some(entry) = pass.next(&self.cluster) {
@@ -73,14 +73,14 @@ impl Transition<'_> {
                 self.pause_queue(NEXT_STEP);
                 return false;
             }
-            self.offer_room_to(&entry);
+            self.offer_free_slots_to(&entry);
         }
         true
     }
 
-    fn offer_room_to(&mut self, entry: &Path) {
+    fn offer_free_slots_to(&mut self, entry: &Path) {
         let overflow = self.cluster.index.colocated.overflow(&self.cluster, entry);
-        let overflow = overflow.filter(|_| ways_back(&self.cluster).all(|path| path.tree() != entry.tree()));
+        let overflow = overflow.filter(|_| drained_reservations(&self.cluster).all(|path| path.tree() != entry.tree()));
         if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(&self.cluster)) {
             while let Some(child) = pass.next(&self.cluster)
                 && !self.pause_if_step_is_over()
@@ -90,7 +90,7 @@ impl Transition<'_> {
             return;
         }
         let now = self.now();
-        if self.cluster.placement.retry().is_some_and(|cooldown| cooldown.waiting.contains(entry)) {
+        if self.cluster.placement.retry().is_some_and(|retry| retry.waiting.contains(entry)) {
             self.cluster.records().placement.skip_try(now);
             return;
         }
@@ -108,20 +108,23 @@ impl Transition<'_> {
 
     /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
     /// slots first, so the node keeps room for its own children.
-    pub fn reserve_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
+    pub fn reserve_for_delayed<'a>(&mut self, node: &NodeName, delayed: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
-        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || is_drained(&self.cluster, node) {
+        if !self.cluster.follows(RULES_3)
+            || self.cluster.head.rate_limited_until <= self.now()
+            || is_drained(&self.cluster, node)
+        {
             return;
         }
         if !self.cluster.placement.waiting().iter().any(|(order, path)| turn(&self.cluster, path, *order).yields) {
             return;
         }
-        for path in braked {
+        for path in delayed {
             let is_its_own =
                 lost_node(&self.cluster, path) == Some(node) && colocated_by(&self.cluster, path).is_none();
             let waits = self.cluster.pending_at(path).is_some();
-            let has_no_place = self.cluster.process(path).is_some_and(|process| process.place.is_none());
-            if is_its_own && waits && has_no_place && can_return(self.view(), path, node, session) {
+            let has_no_reservation = self.cluster.process(path).is_some_and(|process| process.reservation.is_none());
+            if is_its_own && waits && has_no_reservation && can_return(self.view(), path, node, session) {
                 self.reserve(path, node.clone(), session);
             }
         }
@@ -139,8 +142,8 @@ impl Transition<'_> {
 
 /// The groups that are starting and have a member that goes back to a drained node. Their other members may use that node too,
 /// and no need says so.
-fn starting_with_ways_back(cluster: &Cluster) -> BTreeSet<Path> {
+fn starting_with_drained_reservations(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
-    let groups = ways_back(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
+    let groups = drained_reservations(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
     groups.map(|group| stays_with(cluster, &group).unwrap_or(group)).collect()
 }

@@ -97,19 +97,19 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
 
 /// What a run waits for at the gate of a dependency.
 pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
-    let (not_before, at) = cluster.gates.waiting().get(path)?;
-    let gate = cluster.gates.gates().get(at)?;
-    Some(match &gate.scout {
+    let (not_before, at) = cluster.dependency_waits.waiting().get(path)?;
+    let wait = cluster.dependency_waits.by_dependency().get(at)?;
+    Some(match &wait.trial_start {
         _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
-        _ if gate.wake.is_none() && cluster.is_job(at) && cluster.member(at)?.is_held() => {
+        _ if wait.wake.is_none() && cluster.is_job(at) && cluster.member(at)?.is_held() => {
             format!("the job {at} is stopped; `pando start {at}` lets it run again")
         }
-        _ if gate.wake.is_none() && cluster.is_cron_job(at) => {
+        _ if wait.wake.is_none() && cluster.is_cron_job(at) => {
             format!("the job {at} has not succeeded yet; `pando job run {at}` runs it before its next time")
         }
-        _ if gate.wake.is_none() && cluster.is_job(at) => format!("the job {at} has not succeeded yet"),
-        _ if gate.wake.is_none() => format!("its dependency {at} is not ready"),
-        Some((scout, ..)) => format!("{scout} tries their dependency {at} first"),
+        _ if wait.wake.is_none() && cluster.is_job(at) => format!("the job {at} has not succeeded yet"),
+        _ if wait.wake.is_none() => format!("its dependency {at} is not ready"),
+        Some((trial_start, ..)) => format!("{trial_start} tries their dependency {at} first"),
         None if *not_before > cluster.head.now => {
             format!("its delay ends in {}", human(*not_before - cluster.head.now))
         }

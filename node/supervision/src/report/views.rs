@@ -20,7 +20,7 @@ use crate::state::cluster::{
     Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
     SupervisorPhase,
 };
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::text::millis;
 use crate::versions::RULES_3;
 
@@ -321,8 +321,10 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => State::Unreachable,
             ProcessPhase::Assigned(Run { stopping: Some(_), .. }) => State::Stopping,
             ProcessPhase::Assigned(run) => match run.stage {
-                Stage::Assigned if run.is_gated() => State::Waiting,
-                Stage::Assigned if run.delay.is_zero() || run.gate == GateStage::Passed => State::Starting,
+                Stage::Assigned if run.awaits_dependency() => State::Waiting,
+                Stage::Assigned if run.delay.is_zero() || run.dependency_stage == DependencyStage::Passed => {
+                    State::Starting
+                }
                 Stage::Assigned => State::BackingOff,
                 Stage::Started { .. } => State::Started,
                 Stage::Ready { .. } if run.is_stopped_as_unhealthy() => State::Stopping,

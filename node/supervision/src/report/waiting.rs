@@ -180,7 +180,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
                 Some(turn_to_stop(&first))
             }
-            ProcessPhase::Assigned(run) if run.is_gated() => awaited_dependency(cluster, path),
+            ProcessPhase::Assigned(run) if run.awaits_dependency() => awaited_dependency(cluster, path),
             ProcessPhase::Assigned(run) if let Some(awaited) = liveness::awaited(cluster, path, run) => Some(awaited),
             ProcessPhase::Assigned(run) => match run.stage {
                 Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),

@@ -46,13 +46,13 @@ pub(crate) enum FollowUp {
     /// Deliver the messages of this mailbox, and set its timer.
     Deliver(Path),
     /// Before version 7: write the payer of earlier crashes into a worker's history.
-    NamePayer(Ruling),
+    NamePayer(DeferredCharge),
     /// Before version 4: charge a restart budget for an earlier crash of this worker.
     ChargeLate(Path, Arc<CauseChain>),
 }
 
 /// Names the payer of the endings in a worker's history whose payer is `pending`.
-pub(crate) struct Ruling {
+pub(crate) struct DeferredCharge {
     pub worker: Path,
     pub pending: String,
     /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
@@ -76,7 +76,7 @@ pub(crate) struct Agenda {
     advance_waits: BTreeSet<Path>,
     announce: BTreeSet<Path>,
     deliver: BTreeSet<Path>,
-    name_payers: Vec<Ruling>,
+    name_payers: Vec<DeferredCharge>,
     charge_late: Vec<(Path, Arc<CauseChain>)>,
 }
 
@@ -201,7 +201,7 @@ impl Agenda {
         self.deliver.pop_first()
     }
 
-    pub fn take_payers(&mut self) -> Vec<Ruling> {
+    pub fn take_payers(&mut self) -> Vec<DeferredCharge> {
         take(&mut self.name_payers)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path, SessionId, TreeName};
 use pando_protocol::spec::{Enforcement, TreeSpec};
 
-use crate::probes::look;
+use crate::probes::count_visit;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor, SupervisorPhase,
@@ -19,7 +19,7 @@ use crate::versions::{RULES_6, RULES_8};
 impl Transition<'_> {
     /// The member at `path`, for a change. This panics if there is none, and the caller of `apply` then restores the state.
     pub fn member(&mut self, path: &Path) -> &mut Member {
-        look();
+        count_visit();
         self.reindex(path);
         self.agenda.member_changed(path);
         let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));

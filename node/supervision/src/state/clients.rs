@@ -42,7 +42,7 @@ pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Opti
 /// Keeps a reply, and forgets those below the sequence `lowest` and those beyond the limits.
 pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
     // To the second: a client that makes thousands of changes moves once in the sets that go by this.
-    let heard = Duration::from_secs(cluster.head.now.as_secs());
+    let last_seen = Duration::from_secs(cluster.head.now.as_secs());
     let is_full = cluster.clients.len() >= CLIENTS_KEPT;
     if is_full
         && !cluster.clients.contains_key(&client)
@@ -51,7 +51,7 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
         take_client(cluster, oldest);
     }
     change_client(cluster, client, |record| {
-        record.heard = heard;
+        record.last_seen = last_seen;
         // A client never waits for a sequence above its newest one, whatever it claims.
         record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
         while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
@@ -78,7 +78,7 @@ fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
         change_client(cluster, client, |record| {
             let newest = record.replies.last().unwrap_or(0);
             let forgotten_below = record.forgotten_below.max(newest + 1);
-            *record = ClientRecord { heard: record.heard, forgotten_below, ..ClientRecord::default() };
+            *record = ClientRecord { last_seen: record.last_seen, forgotten_below, ..ClientRecord::default() };
         });
     }
 }
@@ -90,10 +90,10 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     let entry = clients.entry(client);
     let is_new = matches!(entry, Entry::Vacant(_));
     let record = Arc::make_mut(entry.or_default());
-    let before = (record.heard, !record.replies.is_empty());
+    let before = (record.last_seen, !record.replies.is_empty());
     let weight = record.weight();
     change(record);
-    let after = (record.heard, !record.replies.is_empty());
+    let after = (record.last_seen, !record.replies.is_empty());
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
     // One that is new has no replies before, and one after.
     if before != after {
@@ -123,15 +123,15 @@ pub(crate) fn forget_silent_clients(cluster: &mut Cluster) {
 
 /// A client that has been silent for so long that it is to be forgotten.
 pub(crate) fn silent_client(cluster: &Cluster) -> Option<ClientId> {
-    let (heard, client) = cluster.client_ages.get_min()?;
-    (cluster.head.now.saturating_sub(*heard) >= CLIENT_FORGOTTEN_AFTER).then_some(*client)
+    let (last_seen, client) = cluster.client_ages.get_min()?;
+    (cluster.head.now.saturating_sub(*last_seen) >= CLIENT_FORGOTTEN_AFTER).then_some(*client)
 }
 
 fn take_client(cluster: &mut Cluster, client: ClientId) -> Option<Arc<ClientRecord>> {
     let record = cluster.clients.remove(&client)?;
     cluster.head.reply_bytes -= record.weight();
-    cluster.client_ages.remove(&(record.heard, client));
-    cluster.answered.remove(&(record.heard, client));
+    cluster.client_ages.remove(&(record.last_seen, client));
+    cluster.answered.remove(&(record.last_seen, client));
     Some(record)
 }
 

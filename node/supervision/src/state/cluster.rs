@@ -16,10 +16,10 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::ReportedLeadership;
-use crate::probes::look;
-use crate::state::deferred::Departure;
+use crate::probes::count_visit;
+use crate::state::deferred::SessionTeardown;
+use crate::state::dependency_waits::DependencyWaits;
 use crate::state::events::EventLog;
-use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
 use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
@@ -61,7 +61,7 @@ pub struct Cluster {
     /// The rolling updates that have not finished.
     pub rollouts: Rollouts,
     /// The runs that wait for a dependency.
-    pub gates: StartGates,
+    pub dependency_waits: DependencyWaits,
     /// The values of spawned children.
     pub spawned: SpawnedValues,
     /// When tasks count as abandoned.
@@ -94,7 +94,7 @@ pub struct Cluster {
     #[serde(skip)]
     pub restore: Option<Arc<UnfinishedRestore>>,
     /// The sessions whose runs have not all been visited yet.
-    pub departures: Vec<Departure>,
+    pub teardowns: Vec<SessionTeardown>,
     #[serde(skip)]
     pub(crate) index: Index,
 }
@@ -115,7 +115,7 @@ pub struct Head {
     /// The next place in the queue of children that wait.
     pub next_order: u64,
     /// Before this time no further start after a mass failover is let through.
-    pub brake: Duration,
+    pub rate_limited_until: Duration,
     /// What all mailboxes together count against the bound of bytes of the cluster.
     pub mail_bytes: u64,
     /// What the ids weigh that all mailboxes know of messages that are done or purged.
@@ -129,7 +129,7 @@ pub struct Head {
     #[serde(default, with = "added::WatchedLosses")]
     pub loss_watch: Arc<LossWatch>,
     /// Who leads and who votes, as it was told last.
-    pub standing: Arc<ReportedLeadership>,
+    pub leadership: Arc<ReportedLeadership>,
     /// The id of the cluster. It never changes, and a backup does not contain it.
     #[serde(default, with = "added::StateClusterId")]
     pub cluster_id: Option<pando_protocol::ids::ClusterId>,
@@ -147,13 +147,13 @@ impl Default for Head {
             next_session: 1,
             next_event: 1,
             next_order: 1,
-            brake: Duration::ZERO,
+            rate_limited_until: Duration::ZERO,
             mail_bytes: 0,
             id_bytes: 0,
             reply_bytes: 0,
             message_numbers: 0,
             loss_watch: Arc::default(),
-            standing: Arc::default(),
+            leadership: Arc::default(),
             cluster_id: None,
             revoked: OrdMap::new(),
         }
@@ -203,7 +203,7 @@ pub struct Session {
     /// What is assigned under it.
     pub assigned: OrdSet<Path>,
     /// For whom room is kept under it.
-    pub kept: OrdSet<Path>,
+    pub reserved: OrdSet<Path>,
     /// The slots that both take.
     pub used: u32,
     /// The number of the last change to what should run here.
@@ -224,7 +224,7 @@ pub struct Session {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRecord {
     /// When it was last heard, to the second.
-    pub heard: Duration,
+    pub last_seen: Duration,
     /// Every sequence below this one is forgotten.
     pub forgotten_below: u64,
     /// The replies, by sequence.
@@ -262,7 +262,7 @@ impl Node {
 impl Cluster {
     /// The member at `path`.
     pub fn member(&self, path: &Path) -> Option<&Member> {
-        look();
+        count_visit();
         self.members.get(path).map(Arc::as_ref)
     }
 
@@ -276,7 +276,7 @@ impl Cluster {
 
     /// The members above `path`, the nearest first.
     pub(crate) fn members_above(&self, path: &Path) -> impl Iterator<Item = (&Path, &Arc<Member>)> {
-        path.ancestors().inspect(|_| look()).filter_map(|above| self.members.get_key_value(&ByText(above)))
+        path.ancestors().inspect(|_| count_visit()).filter_map(|above| self.members.get_key_value(&ByText(above)))
     }
 
     /// The supervisors above `path`, the nearest first.

@@ -91,7 +91,7 @@ pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> O
     for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {
         for session in node.sessions.values() {
             let mut placed =
-                within(&session.kept, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
+                within(&session.reserved, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
             let Some(first) = placed.next() else { continue };
             let is_anchor = first != asking && whereabouts(cluster, first, true).anchor.is_some();
             if !is_anchor || found.replace(name).is_some() {
@@ -158,13 +158,14 @@ impl Together {
 /// How a process stands for the others; or, where it asks itself where it could go, without its own place.
 pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whereabouts {
     let Some(process) = cluster.process(path) else { return Whereabouts::default() };
-    let place = process.place.as_ref().map(|place| &place.node).filter(|_| is_other);
-    let (way_back, place) = match place {
+    let place = process.reservation.as_ref().map(|place| &place.node).filter(|_| is_other);
+    let (drained_reservation, place) = match place {
         Some(node) if is_drained(cluster, node) => (place, None),
         Some(_) | None => (None, place),
     };
     let staying = cluster.run(path).filter(|run| is_other && returns(run.stopping)).map(|run| &run.node);
-    let left_on = way_back.into_iter().chain(staying.filter(|node| is_drained(cluster, node))).cloned().collect();
+    let left_on =
+        drained_reservation.into_iter().chain(staying.filter(|node| is_drained(cluster, node))).cloned().collect();
     // One that has its place elsewhere already is to leave.
     let is_staying = |run: &Run| place.is_none_or(|place| *place == run.node);
     let anchor = match &process.phase {

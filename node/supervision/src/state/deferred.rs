@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 /// A session that ends or shuts down. Each step visits some of its runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departure {
+pub struct SessionTeardown {
     /// The node.
     pub node: NodeName,
     /// The session.
     pub session: SessionId,
     /// What happens to the runs.
-    pub kind: DepartureKind,
+    pub kind: TeardownKind,
     /// The last run that was visited.
     pub after: Option<Path>,
 }
 
 /// What happens to the runs of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DepartureKind {
+pub enum TeardownKind {
     /// The node shuts down, and the last run of each tree is asked to stop.
     ShuttingDown,
     /// The lease ran out. All runs are lost, except those that become unreachable.
@@ -36,7 +36,7 @@ pub enum DepartureKind {
 
 /// Large groups that just failed to find room. A try visits all members, so not every event may cause one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cooldown {
+pub struct PlacementRetry {
     /// When they may try again.
     pub until: Duration,
     /// The groups and colocated supervisors that wait to start.

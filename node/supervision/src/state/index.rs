@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use imbl::{OrdMap, OrdSet};
-use need::RoomNeed;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
-use queue::NeedQueue;
+use placement_request::PlacementRequest;
+use queue::RequestQueue;
 
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Cluster, Member, Supervisor};
@@ -27,14 +27,14 @@ use crate::state::working_state::WorkingState;
 use crate::versions::RULES_4;
 
 mod links;
-mod need;
 mod overflow;
+mod placement_request;
 mod queue;
 mod siblings;
 mod spread;
 mod turns;
 
-pub(crate) use need::open_nodes;
+pub(crate) use placement_request::open_nodes;
 pub(crate) use queue::Ticket;
 pub(crate) use siblings::Sought;
 
@@ -44,14 +44,14 @@ pub(crate) struct Index {
     /// The children and groups that wait for room and for no timer.
     due: OrdMap<Path, Ticket>,
     /// The same by what they need. A colocated supervisor has one entry for everything below it.
-    pub waiting: NeedQueue,
+    pub waiting: RequestQueue,
     pub colocated: overflow::Colocated,
     /// The runs that still have to leave a drained node.
     to_leave: OrdMap<Path, Ticket>,
     /// The same by what they need. Runs that move as one have one entry, at their supervisor.
-    pub leaving: NeedQueue,
+    pub leaving: RequestQueue,
     /// The supervisors of `PlacementQueue::apart`.
-    pub apart: NeedQueue,
+    pub apart: RequestQueue,
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
     /// The members that are being removed. Spawned children are left out, because no added child waits for them.
@@ -158,12 +158,12 @@ impl Index {
             let turn = || Ticket { yields: false, order: 0, path: path.clone() };
             self.apart.set(
                 path,
-                cluster.placement.apart().contains(path).then(|| (turn(), RoomNeed::to_gather(cluster, path))),
+                cluster.placement.apart().contains(path).then(|| (turn(), PlacementRequest::to_gather(cluster, path))),
             );
         }
     }
 
-    fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
+    fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         self.due.get_min()?;
         if let Some(overflow) = self.colocated.overflow(cluster, path) {
             return overflow.entry(path);
@@ -171,13 +171,13 @@ impl Index {
         let waiters = self.waiters(cluster, path);
         let turn = Ticket { path: path.clone(), ..*waiters.first()? };
         match stays_with(cluster, path) {
-            None => Some((turn, vec![RoomNeed::to_start(cluster, path)])),
-            Some(by) if by == *path => Some((turn, RoomNeed::to_start_together(cluster, path, &waiters))),
+            None => Some((turn, vec![PlacementRequest::to_start(cluster, path)])),
+            Some(by) if by == *path => Some((turn, PlacementRequest::to_start_together(cluster, path, &waiters))),
             Some(_) => None,
         }
     }
 
-    fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
+    fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         self.to_leave.get_min()?;
         // A need may ask for too little, so a part of a large group stands for all of it.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
@@ -188,7 +188,7 @@ impl Index {
         };
         let moving: Vec<Path> =
             leavers.into_iter().filter(|turn| !turn.yields).map(|turn| turn.path).filter(goes_on).collect();
-        Some((turn, vec![RoomNeed::of_all(cluster, &moving)]))
+        Some((turn, vec![PlacementRequest::of_all(cluster, &moving)]))
     }
 
     fn update_trials(&mut self, path: &Path, mailbox: Option<&Mailbox>) {
@@ -246,7 +246,7 @@ pub(crate) struct StaleEntries {
 impl Transition<'_> {
     /// Notes that the indexes have to look at a member again.
     pub fn reindex(&mut self, path: &Path) {
-        if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.gates.gates().is_empty() {
+        if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.dependency_waits.by_dependency().is_empty() {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }
         for changed in [&mut self.stale.unindexed, &mut self.stale.unsearched] {

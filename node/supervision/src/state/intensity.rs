@@ -86,17 +86,17 @@ impl Window {
 
 /// The `n`-th delay (from 0) of a backoff: `min(cap, base * factor^n)`, shortened by up to `jitter` percent. `dice` decides by
 /// how much: equal dice, equal delay.
-pub fn delay(backoff: &Backoff, n: u32, dice: u64) -> Duration {
+pub fn delay(backoff: &Backoff, n: u32, pseudo_random: u64) -> Duration {
     let longest = backoff.longest(n);
     let longest = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
     // 1/1024ths of the jitter percentage; a delay is at most a day, so nothing overflows.
-    let cut = longest / 100 * u64::from(backoff.jitter) / 1024 * (dice % 1025);
+    let cut = longest / 100 * u64::from(backoff.jitter) / 1024 * (pseudo_random % 1025);
     Duration::from_micros(longest - cut)
 }
 
 /// A number that differs between children and runs and is the same on every machine: FNV-1a of the path and the run, stirred
 /// by SplitMix64's finaliser. A named, fixed algorithm, because it is replayed from the log for ever.
-pub fn dice(path: &Path, run: u64) -> u64 {
+pub fn pseudo_random(path: &Path, run: u64) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in path.as_str().bytes().chain(run.to_le_bytes()) {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);

@@ -71,7 +71,7 @@ pub struct Mailbox {
     /// Accusations that were made so far.
     pub accused: u64,
     /// What became of messages.
-    pub ledger: Ledger,
+    pub counters: MailboxCounters,
     /// What counts against its bound of bytes.
     pub bytes: u64,
     /// What of that is in the sum of the cluster; between two commands, all of it.
@@ -143,7 +143,7 @@ pub struct Mailbox {
 
 /// What became of messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct MailboxCounters {
     /// Taken in.
     pub enqueued: u64,
     /// Handled.
@@ -207,7 +207,7 @@ pub struct Message {
     /// What was sent.
     pub content: Content,
     /// What it went through; `None` for one that nothing has happened to.
-    pub trouble: Option<Arc<Trouble>>,
+    pub failure_record: Option<Arc<FailureRecord>>,
     /// Where it is.
     pub state: State,
 }
@@ -237,7 +237,7 @@ pub enum State {
 
 /// What a message went through.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct FailureRecord {
     /// From 1; one more with each redrive.
     pub life: u32,
     /// Attempts of this life that it was charged with.
@@ -267,7 +267,7 @@ pub struct Trouble {
     pub suspicion: Suspicion,
 }
 
-impl Default for Trouble {
+impl Default for FailureRecord {
     fn default() -> Self {
         Self {
             life: 1,
@@ -339,7 +339,7 @@ pub struct DeadLetter {
     /// What was sent.
     pub content: Content,
     /// What it went through.
-    pub trouble: Arc<Trouble>,
+    pub failure_record: Arc<FailureRecord>,
     /// Why it is dead.
     pub kind: DeathKind,
     /// The same in a sentence.
@@ -457,7 +457,7 @@ pub struct Delivery {
     pub is_probe: bool,
 }
 
-impl Trouble {
+impl FailureRecord {
     /// What its evidence counts against bounds of bytes.
     pub fn weight(&self) -> u64 {
         self.attempts.iter().map(|attempt| attempt.weight()).sum()
@@ -474,22 +474,22 @@ impl Attempt {
 impl Message {
     /// What it counts against bounds of bytes.
     pub fn weight(&self) -> u64 {
-        self.content.weight() + self.trouble.as_ref().map_or(0, |trouble| trouble.weight())
+        self.content.weight() + self.failure_record.as_ref().map_or(0, |failure_record| failure_record.weight())
     }
 
     /// Its life, from 1.
     pub fn life(&self) -> u32 {
-        self.trouble.as_ref().map_or(1, |trouble| trouble.life)
+        self.failure_record.as_ref().map_or(1, |failure_record| failure_record.life)
     }
 
     /// Attempts of this life that it was charged with.
     pub fn charged(&self) -> u32 {
-        self.trouble.as_ref().map_or(0, |trouble| trouble.charged)
+        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged)
     }
 
     /// Attempts of this life, those included that are charged once a worker turns out to be well.
     pub fn counted(&self) -> u32 {
-        self.trouble.as_ref().map_or(0, |trouble| trouble.charged + trouble.undecided)
+        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
     }
 }
 
@@ -497,7 +497,7 @@ impl DeadLetter {
     /// What it counts against bounds of bytes.
     pub fn weight(&self) -> u64 {
         let state = self.state.as_ref().map_or(0, Payload::len);
-        self.content.weight() + self.trouble.weight() + (self.why.len() + state) as u64
+        self.content.weight() + self.failure_record.weight() + (self.why.len() + state) as u64
     }
 }
 

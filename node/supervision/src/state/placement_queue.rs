@@ -7,7 +7,7 @@ use imbl::OrdSet;
 use pando_protocol::ids::Path;
 use serde::{Deserialize, Serialize};
 
-use crate::state::deferred::Cooldown;
+use crate::state::deferred::PlacementRetry;
 use crate::state::groups::Requirements;
 
 /// After a failed try, a large group waits at most this long before it looks for free slots again.
@@ -19,7 +19,7 @@ pub struct PlacementQueue {
     waiting: OrdSet<(u64, Path)>,
     apart: OrdSet<Path>,
     paused_until: Option<Duration>,
-    retry: Option<Cooldown>,
+    retry: Option<PlacementRetry>,
 }
 
 impl PlacementQueue {
@@ -62,12 +62,12 @@ impl PlacementQueue {
     }
 
     /// The large groups that have just failed to find free slots.
-    pub fn retry(&self) -> Option<&Cooldown> {
+    pub fn retry(&self) -> Option<&PlacementRetry> {
         self.retry.as_ref()
     }
 
     /// Sets what a snapshot has stored of [`Self::retry`].
-    pub(crate) fn load_retry(&mut self, retry: Cooldown) {
+    pub(crate) fn load_retry(&mut self, retry: PlacementRetry) {
         self.retry = Some(retry);
     }
 
@@ -86,8 +86,11 @@ impl PlacementQueue {
         self.retry_from(now).skipped = true;
     }
 
-    fn retry_from(&mut self, now: Duration) -> &mut Cooldown {
-        self.retry.get_or_insert_with(|| Cooldown { until: now.saturating_add(RETRY_DELAY), ..Cooldown::default() })
+    fn retry_from(&mut self, now: Duration) -> &mut PlacementRetry {
+        self.retry.get_or_insert_with(|| PlacementRetry {
+            until: now.saturating_add(RETRY_DELAY),
+            ..PlacementRetry::default()
+        })
     }
 
     /// When the queue needs an offer of free slots even if nothing else changes.

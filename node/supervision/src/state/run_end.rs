@@ -19,7 +19,7 @@ pub(crate) enum RunEnd {
     /// Its runner promised that it never started and never will.
     NeverStarted,
     /// It was stopped with its node, which proves that later. The child is not placed again before `brake` from now.
-    Stopped { brake: Duration },
+    Stopped { start_delay: Duration },
     /// Its session is over. The child is not placed again before `brake` from now.
-    Lost { how: String, brake: Duration },
+    Lost { how: String, start_delay: Duration },
 }

@@ -151,7 +151,8 @@ fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> 
     let unit = |path: &Path| group_of(cluster, path).unwrap_or_else(|| path.clone());
     let runs_of_dependents = |of: &Path| -> Option<Path> {
         let mut runs = cluster.dependents_of(of).flat_map(|holder| within(here, holder));
-        runs.find(|other| cluster.run(other).is_some_and(|run| !run.is_gated()) && unit(other) != unit(of)).cloned()
+        runs.find(|other| cluster.run(other).is_some_and(|run| !run.awaits_dependency()) && unit(other) != unit(of))
+            .cloned()
     };
     let dependent = runs_of_dependents(path)?;
     let Some(group) = group_of(cluster, path) else { return Some(dependent) };

@@ -13,8 +13,8 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use crate::command::Outcome;
 use crate::state::clients;
 use crate::state::cluster::{Body, Cluster, Head};
-use crate::state::deferred::Departure;
-use crate::state::gates::StartGates;
+use crate::state::deferred::SessionTeardown;
+use crate::state::dependency_waits::DependencyWaits;
 use crate::state::index::Index;
 use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
 use crate::state::placement_queue::PlacementQueue;
@@ -32,13 +32,13 @@ pub(crate) struct Records<'a> {
     pub mail_timers: &'a mut OrdSet<(Duration, Path)>,
     pub placement: &'a mut PlacementQueue,
     pub rollouts: &'a mut Rollouts,
-    pub gates: &'a mut StartGates,
+    pub dependency_waits: &'a mut DependencyWaits,
     pub spawned: &'a mut SpawnedValues,
     pub tasks: &'a mut TaskDeadlines,
     pub timetable: &'a mut Timetable,
     pub tokens: &'a mut OrdMap<TokenHash, Arc<TokenRow>>,
     pub restore: &'a mut Option<Arc<UnfinishedRestore>>,
-    pub departures: &'a mut Vec<Departure>,
+    pub teardowns: &'a mut Vec<SessionTeardown>,
     pub index: &'a mut Index,
 }
 
@@ -50,13 +50,13 @@ impl WorkingState<'_> {
             mail_timers,
             placement,
             rollouts,
-            gates,
+            dependency_waits,
             spawned,
             tasks,
             timetable,
             tokens,
             restore,
-            departures,
+            teardowns,
             index,
             ..
         } = self.0;
@@ -66,13 +66,13 @@ impl WorkingState<'_> {
             mail_timers,
             placement,
             rollouts,
-            gates,
+            dependency_waits,
             spawned,
             tasks,
             timetable,
             tokens,
             restore,
-            departures,
+            teardowns,
             index,
         }
     }

@@ -16,7 +16,7 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::Path;
 
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage};
-use crate::state::gates::{GateStage, StartGate};
+use crate::state::dependency_waits::{DependencyStage, DependencyWait};
 use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::upwards;
@@ -24,38 +24,38 @@ use crate::state::transition::Transition;
 use crate::versions::{RULES_6, RULES_8};
 
 /// A scout must run for so long. A child without a probe is ready at once, even if it then fails to connect.
-const SCOUT_RUNS: Duration = Duration::from_secs(1);
+const TRIAL_START_RUNS: Duration = Duration::from_secs(1);
 /// The others wait for a scout at most so long. This is more than the default time in which a child must be ready.
-const SCOUT_PATIENCE: Duration = Duration::from_secs(15);
+const TRIAL_START_LIMIT: Duration = Duration::from_secs(15);
 /// The time between two starts after the scout.
 const SPACING: Duration = Duration::from_millis(100);
 /// A longer line lets one child start for each so many that wait. 10,000 children then need half a minute.
 const LONG_LINE: usize = 50;
 
 /// Lets the runs start that may do so now that these members have changed.
-pub(crate) fn advance_gates(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
-    let mut keeper = Gatekeeper { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
+pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
+    let mut dispatcher = Dispatcher { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
     for path in changed {
-        keeper.sort_in(path);
-        let cluster = &keeper.change.cluster;
+        dispatcher.sort_in(path);
+        let cluster = &dispatcher.change.cluster;
         let related = upwards(path).chain(cluster.dependencies(path));
-        keeper.to_advance.extend(related.filter(|at| cluster.gates.gates().contains_key(at)));
+        dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
     }
     // A trial start may no longer name its dependency: it has passed that job, or it has a new spec.
-    let cluster = &keeper.change.cluster;
+    let cluster = &dispatcher.change.cluster;
     if cluster.follows(RULES_8) {
-        for (at, gate) in cluster.gates.gates() {
-            if gate.scout.as_ref().is_some_and(|(scout, ..)| changed.contains(scout)) {
-                keeper.to_advance.insert(at.clone());
+        for (at, wait) in cluster.dependency_waits.by_dependency() {
+            if wait.trial_start.as_ref().is_some_and(|(trial_start, ..)| changed.contains(trial_start)) {
+                dispatcher.to_advance.insert(at.clone());
             }
         }
     }
-    while let Some(at) = keeper.to_advance.pop_first() {
-        let Some(mut gate) = keeper.change.cluster.records().gates.set_gate(&at, None) else { continue };
-        gate.wake = keeper.advance(&at, &mut gate);
-        let gates = keeper.change.cluster.records().gates;
-        if gate.scout.is_some() || gates.lines().contains_key(&at) {
-            gates.set_gate(&at, Some(gate));
+    while let Some(at) = dispatcher.to_advance.pop_first() {
+        let Some(mut wait) = dispatcher.change.cluster.records().dependency_waits.set_wait(&at, None) else { continue };
+        wait.wake = dispatcher.advance(&at, &mut wait);
+        let dependency_waits = dispatcher.change.cluster.records().dependency_waits;
+        if wait.trial_start.is_some() || dependency_waits.lines().contains_key(&at) {
+            dependency_waits.set_wait(&at, Some(wait));
         }
     }
 }
@@ -67,19 +67,20 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
     }
     // Children often notice an outage before Pando does. Only the first of them pays, and then each scout that fails.
     let Stage::Ready { at: started, .. } = run.stage else { return None };
-    let began_later = |needed: &Path| cluster.gates.gates().get(needed).is_some_and(|gate| gate.since > started);
+    let began_later =
+        |needed: &Path| cluster.dependency_waits.by_dependency().get(needed).is_some_and(|wait| wait.since > started);
     let shared = cluster.dependencies(path).into_iter().find(began_later)?;
     Some(format!("nobody: other children that depend on {shared} are restarting too"))
 }
 
-struct Gatekeeper<'t, 'c> {
+struct Dispatcher<'t, 'c> {
     change: &'t mut Transition<'c>,
     /// Thousands of children may ask about the same dependency.
     available: BTreeMap<Path, bool>,
     to_advance: BTreeSet<Path>,
 }
 
-impl Gatekeeper<'_, '_> {
+impl Dispatcher<'_, '_> {
     fn is_available(&mut self, needed: &Path) -> bool {
         *self.available.entry(needed.clone()).or_insert_with(|| self.change.cluster.is_available(needed))
     }
@@ -90,44 +91,44 @@ impl Gatekeeper<'_, '_> {
 
     /// Puts a child into the line in which it belongs, if any.
     fn sort_in(&mut self, child: &Path) {
-        let (now, former) = (self.change.now(), self.change.cluster.records().gates.leave(child));
-        self.to_advance.extend(former.iter().map(|(_, gate)| gate.clone()));
-        let Some(run) = self.change.cluster.run(child).filter(|run| run.is_gated()) else { return };
+        let (now, former) = (self.change.now(), self.change.cluster.records().dependency_waits.leave(child));
+        self.to_advance.extend(former.iter().map(|(_, wait)| wait.clone()));
+        let Some(run) = self.change.cluster.run(child).filter(|run| run.awaits_dependency()) else { return };
         let (not_before, has_crashed) = (run.since.saturating_add(run.delay), former.is_none() && !run.delay.is_zero());
-        let needs = self.change.cluster.dependencies(child);
-        let same = former.map(|(_, gate)| gate).filter(|gate| needs.contains(gate));
-        let after_delay = needs.first().filter(|_| not_before > now).cloned();
+        let requests = self.change.cluster.dependencies(child);
+        let same = former.map(|(_, wait)| wait).filter(|wait| requests.contains(wait));
+        let after_delay = requests.first().filter(|_| not_before > now).cloned();
         let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
-        let gates = self.change.cluster.records().gates;
-        let gate = gates.open(&at, now);
-        gate.is_proven &= !has_crashed;
-        if gate.scout.take_if(|(scout, ..)| scout == child).is_some() {
-            gate.opens = not_before.min(now + SCOUT_RUNS); // The next scout must not skip the backoff.
+        let dependency_waits = self.change.cluster.records().dependency_waits;
+        let wait = dependency_waits.open(&at, now);
+        wait.is_proven &= !has_crashed;
+        if wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some() {
+            wait.opens = not_before.min(now + TRIAL_START_RUNS); // The next scout must not skip the backoff.
         }
-        gates.join(child.clone(), not_before, at.clone());
+        dependency_waits.join(child.clone(), not_before, at.clone());
         self.to_advance.insert(at);
     }
 
     /// Lets the next children through a gate. Returns when to look again, unless only a change of a member can help.
-    fn advance(&mut self, at: &Path, gate: &mut StartGate) -> Option<Duration> {
+    fn advance(&mut self, at: &Path, wait: &mut DependencyWait) -> Option<Duration> {
         let now = self.change.now();
         if !self.is_available(at) {
-            (gate.scout, gate.is_proven) = (None, false);
+            (wait.trial_start, wait.is_proven) = (None, false);
             return None;
         }
-        let mut batch = self.change.cluster.gates.lines().get(at).map_or(0, |line| line.len() / LONG_LINE);
+        let mut batch = self.change.cluster.dependency_waits.lines().get(at).map_or(0, |line| line.len() / LONG_LINE);
         loop {
-            let (not_before, child) = match scout_succeeds_at(&self.change.cluster, gate) {
-                Some(then) if then > now => match better_scout(&self.change.cluster, at, gate) {
+            let (not_before, child) = match trial_succeeds_at(&self.change.cluster, wait) {
+                Some(then) if then > now => match better_trial_start(&self.change.cluster, at, wait) {
                     Some((not_before, child)) if not_before <= now => (not_before, child),
                     later => return Some(later.map_or(then, |(not_before, _)| then.min(not_before))),
                 },
                 ended => {
-                    (gate.scout, gate.is_proven) = (None, gate.is_proven || ended.is_some());
-                    self.change.cluster.gates.first_in_line(at)?
+                    (wait.trial_start, wait.is_proven) = (None, wait.is_proven || ended.is_some());
+                    self.change.cluster.dependency_waits.first_in_line(at)?
                 }
             };
-            let turn = not_before.max(gate.opens);
+            let turn = not_before.max(wait.opens);
             if turn > now || self.change.is_step_over() {
                 return Some(turn.max(now + NEXT_STEP));
             }
@@ -138,46 +139,46 @@ impl Gatekeeper<'_, '_> {
             }
             self.let_pass(&child);
             // A new version may be broken itself, and the old ones must not wait for it.
-            if !gate.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
-                gate.scout = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
+            if !wait.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
+                wait.trial_start = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
             } else if batch > 1 {
                 batch -= 1;
             } else {
-                gate.opens = now + SPACING;
+                wait.opens = now + SPACING;
             }
         }
     }
 
     fn let_pass(&mut self, child: &Path) {
-        self.change.cluster.records().gates.leave(child);
+        self.change.cluster.records().dependency_waits.leave(child);
         let cluster = &self.change.cluster;
         // Each run of a job is new work, so it waits for other jobs again.
         let mut jobs = cluster.dependencies(child);
         jobs.retain(|needed| cluster.is_job(needed) && !cluster.is_job(child));
         self.change.process(child).passed_jobs.extend(jobs);
         let ProcessPhase::Assigned(run) = &mut self.change.process(child).phase else { return };
-        run.gate = GateStage::Passed;
+        run.dependency_stage = DependencyStage::Passed;
         let (node, session) = (run.node.clone(), run.session);
         self.change.touch(&node, session);
     }
 }
 
 /// A scout that hung in its last run may be broken itself. It does not hold up a child that did not hang.
-fn better_scout(cluster: &Cluster, at: &Path, gate: &StartGate) -> Option<(Duration, Path)> {
+fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
-    let (scout, ..) = gate.scout.as_ref().filter(|_| cluster.follows(RULES_6))?;
-    if !has_hung(scout) || cluster.healthy_run(scout).is_some() {
+    let (trial_start, ..) = wait.trial_start.as_ref().filter(|_| cluster.follows(RULES_6))?;
+    if !has_hung(trial_start) || cluster.healthy_run(trial_start).is_some() {
         return None;
     }
-    cluster.gates.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
+    cluster.dependency_waits.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
 }
 
 /// When the others may follow the scout. It is `None` if there is no scout, or if its run has ended.
-fn scout_succeeds_at(cluster: &Cluster, gate: &StartGate) -> Option<Duration> {
-    let (scout, incarnation, since) = gate.scout.as_ref()?;
-    let run = cluster.run(scout).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
+fn trial_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
+    let (trial_start, incarnation, since) = wait.trial_start.as_ref()?;
+    let run = cluster.run(trial_start).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
     Some(match run.stage {
-        Stage::Ready { at, .. } => at + SCOUT_RUNS,
-        Stage::Assigned | Stage::Started { .. } => *since + SCOUT_PATIENCE,
+        Stage::Ready { at, .. } => at + TRIAL_START_RUNS,
+        Stage::Assigned | Stage::Started { .. } => *since + TRIAL_START_LIMIT,
     })
 }

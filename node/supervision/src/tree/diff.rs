@@ -457,7 +457,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
         // These keys decided that the child stays down.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,
-        ("place" | "slots", _) => known.place.is_some(),
+        ("place" | "slots", _) => known.reservation.is_some(),
         // Before a process is ready, its runner can only exchange one probe for another.
         ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => {
             !matches!((&known.spec.ready, &spec.ready), (Ready::Exec { .. }, Ready::Exec { .. }))

@@ -12,7 +12,7 @@ use crate::state::cluster::{DownReason, HistoryEntry, Member, SupervisorPhase, T
 use crate::state::groups::is_group;
 use crate::state::history::{chain, escalated, history_entry};
 use crate::state::index::Sought;
-use crate::state::intensity::{Budget, Crash, delay, dice};
+use crate::state::intensity::{Budget, Crash, delay, pseudo_random};
 use crate::state::queries::is_finished;
 use crate::state::text::{budget, crashes_in, human, listed};
 use crate::state::transition::Transition;
@@ -54,9 +54,9 @@ impl Transition<'_> {
     /// Takes the delay before the next restart of a member, and counts that restart by what ended the member.
     pub fn next_delay(&mut self, path: &Path, cause: &CauseChain) -> Duration {
         let now = self.now();
-        let stir = self.cluster.head.next_incarnation;
+        let salt = self.cluster.head.next_incarnation;
         let member = self.member(path);
-        let wait = delay(&member.backoff, member.delays, dice(path, stir));
+        let wait = delay(&member.backoff, member.delays, pseudo_random(path, salt));
         member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
         member.delays = member.delays.saturating_add(1);
         member.unpaid = 0;
@@ -89,7 +89,7 @@ impl Transition<'_> {
     /// A supervisor has failed and everything below it is down: its own supervisor decides.
     pub fn failed(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
         let Some(parent) = path.parent() else {
-            self.release_places_below(path);
+            self.release_reservations_below(path);
             self.supervisor(path).phase = SupervisorPhase::Failed(cause.clone());
             let text = format!("tree {} has failed and waits for an operator: {cause}", path.tree());
             return self.event(EventKind::TreeFailed, Some(path), None, text);

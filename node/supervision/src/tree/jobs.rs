@@ -41,7 +41,7 @@ impl Transition<'_> {
         } else if self.cluster.is_job(path) {
             self.begin_occasion(path, None, after);
         } else {
-            self.wait_for_place(path, after);
+            self.wait_for_node(path, after);
         }
     }
 
@@ -66,7 +66,7 @@ impl Transition<'_> {
     fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
         self.job(path).occasion = Some(Occasion { time, failures: 0 });
         self.member_for_review(path).forget_failures();
-        self.wait_for_place(path, after);
+        self.wait_for_node(path, after);
     }
 
     /// A time of a job's schedule has come.
@@ -201,7 +201,7 @@ fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
     match &cluster.process(path)?.phase {
         _ if is_held_or_removed(cluster, path) => Some(JobObstacle::Stopped),
         _ if !goes_on(cluster, path) => Some(JobObstacle::SupervisorDown),
-        ProcessPhase::Assigned(run) if !run.is_gated() => Some(JobObstacle::Running),
+        ProcessPhase::Assigned(run) if !run.awaits_dependency() => Some(JobObstacle::Running),
         ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => Some(JobObstacle::Waiting),
         ProcessPhase::Down(DownReason::Finished | DownReason::Failed) => None,
         ProcessPhase::Down(_) => Some(JobObstacle::Postponed),

@@ -78,7 +78,7 @@ impl Transition<'_> {
             return Ok(Vec::new());
         }
         self.member_for_review(path).hold = Hold::Stopped;
-        self.release_places_below(path);
+        self.release_reservations_below(path);
         self.mail().worker_replaced(path);
         match &mut self.member(path).body {
             Body::Process(process) => match &mut process.phase {
@@ -172,7 +172,7 @@ impl Transition<'_> {
                 ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Restart),
                 ProcessPhase::Pending(_) => {
                     self.stop_waiting(path);
-                    self.wait_for_place(path, Duration::ZERO);
+                    self.wait_for_node(path, Duration::ZERO);
                 }
                 ProcessPhase::Down(_) => self.start_in_turn(path),
             },

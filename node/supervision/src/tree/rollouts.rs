@@ -294,7 +294,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
     let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
     match &mut replacement.stage {
         ReplacementStage::Outdated { is_down, .. } => {
-            *is_down = healthy.is_none() && !cluster.run(path).is_some_and(Run::is_gated);
+            *is_down = healthy.is_none() && !cluster.run(path).is_some_and(Run::awaits_dependency);
             return None;
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}

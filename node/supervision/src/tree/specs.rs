@@ -13,7 +13,7 @@ use pando_protocol::spec::{Backoff, ChildSpec, Pool, ProcessSpec, Restart, Super
 use crate::command::EventKind;
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
-use crate::placement::drained::keeps_way_back;
+use crate::placement::drained::has_drained_reservation;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
@@ -128,7 +128,7 @@ impl Transition<'_> {
         self.spec_change.end();
         begin_rollouts(self, &root, plan);
         // Their dependencies may have changed.
-        let waiting = entries_within(self.cluster.gates.waiting(), &root).map(|(path, _)| path.clone());
+        let waiting = entries_within(self.cluster.dependency_waits.waiting(), &root).map(|(path, _)| path.clone());
         self.agenda.add_each(FollowUp::AdvanceWaits, waiting);
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.put_job_schedules(&root, Some(&spec));
@@ -346,12 +346,13 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        let way_back = keeps_way_back(&self.cluster, path).then(|| self.take_place(path)).flatten();
-        self.release_place(path); // The new spec may need more room, or another node.
+        let drained_reservation =
+            has_drained_reservation(&self.cluster, path).then(|| self.take_reservation(path)).flatten();
+        self.release_reservation(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
         if let Some((node, session)) =
-            way_back.filter(|(node, session)| can_return_alone(self.view(), path, node, *session))
+            drained_reservation.filter(|(node, session)| can_return_alone(self.view(), path, node, *session))
         {
             self.reserve(path, node, session);
         }
@@ -363,7 +364,7 @@ impl Transition<'_> {
             ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Update),
             ProcessPhase::Pending(_) => {
                 self.stop_waiting(path);
-                self.wait_for_place(path, Duration::ZERO);
+                self.wait_for_node(path, Duration::ZERO);
             }
             // A new spec gives one that ended, or that a rule stopped, another try.
             ProcessPhase::Down(
@@ -437,9 +438,12 @@ impl Transition<'_> {
             let member = self.member_for_review(&below);
             (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
             let is_spawned = member.is_spawned();
-            if !matches!(member.body, Body::Process(Process { phase: ProcessPhase::Assigned(_), place: None, .. })) {
+            if !matches!(
+                member.body,
+                Body::Process(Process { phase: ProcessPhase::Assigned(_), reservation: None, .. })
+            ) {
                 self.stand_down(&below);
-                self.release_place(&below);
+                self.release_reservation(&below);
             }
             if !is_spawned {
                 self.cluster.records().index.removed.insert(below.clone());
@@ -475,7 +479,7 @@ impl Transition<'_> {
 
     /// Forgets a removed member that is down, and all below it; goes on with what waited for that.
     pub fn forget(&mut self, path: &Path) {
-        self.release_places_below(path);
+        self.release_reservations_below(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let member = self.cluster.member(path);
         if !member.is_some_and(Member::is_spawned) {
@@ -592,7 +596,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         window: Window::default(),
         refusals: Default::default(),
         refused_by: BTreeSet::new(),
-        place: None,
+        reservation: None,
         phase: ProcessPhase::Down(DownReason::Supervisor),
         job: None,
         passed_jobs: BTreeSet::new(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
-use crate::placement::choice::has_place;
+use crate::placement::choice::has_reservation;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Pending, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
@@ -26,7 +26,7 @@ impl Transition<'_> {
         let (node, session) = (run.node.clone(), run.session);
         self.give_up_if_cut_off(path); // No stop waits for such a copy.
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
-        let moves = is_drained(&self.cluster, &node) && has_place(self.view(), path);
+        let moves = is_drained(&self.cluster, &node) && has_reservation(self.view(), path);
         let reason = match reason {
             StopReason::Group if leaves => StopReason::Shutdown,
             StopReason::Group if moves => StopReason::Drain,
@@ -71,9 +71,9 @@ impl Transition<'_> {
         self.delay_group(path, delayed_until.saturating_sub(now));
         self.stop_waiting(path);
         if is_held_or_removed(&self.cluster, path) {
-            self.release_places_below(path);
+            self.release_reservations_below(path);
         } else if !is_taken_down_with(&self.cluster, path) {
-            self.release_new_places_below(path); // With its group it starts again.
+            self.release_new_reservations_below(path); // With its group it starts again.
         }
         let supervisor = self.supervisor(path);
         let was_up = match supervisor.phase {
@@ -170,7 +170,7 @@ impl Transition<'_> {
     pub fn down_with_group(&mut self, path: &Path) {
         let is_temporary = self.member(path).restart == Restart::Temporary;
         if is_temporary {
-            self.release_places_below(path);
+            self.release_reservations_below(path);
         }
         self.set_down(path, if is_temporary { DownReason::Finished } else { DownReason::Supervisor });
     }
@@ -211,7 +211,7 @@ impl Transition<'_> {
         let member = self.member_for_review(path);
         let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
-            self.release_places_below(path); // It does not start again by itself, so nothing of it goes back.
+            self.release_reservations_below(path); // It does not start again by itself, so nothing of it goes back.
             // What stays together needs less as a whole.
             if colocated_by(&self.cluster, path).is_some() {
                 self.agenda.add(FollowUp::OfferFreeSlots);

@@ -17,12 +17,12 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 
 use crate::command::EventKind;
-use crate::placement::drained::keeps_way_back;
+use crate::placement::drained::has_drained_reservation;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Cluster, DownReason, Group, Member, StopReason, Supervisor, SupervisorPhase};
 use crate::state::groups::{is_group, is_taken_down, stays_with};
 use crate::state::index::Sought;
-use crate::state::intensity::{delay, dice};
+use crate::state::intensity::{delay, pseudo_random};
 use crate::state::queries::{is_down_for, is_startable};
 use crate::state::subtree::upwards;
 use crate::state::text::{listed, when};
@@ -97,8 +97,8 @@ impl Transition<'_> {
         if self.cluster.member(member).is_some_and(Member::is_held) {
             return;
         }
-        let (now, brake) = (self.now(), self.cluster.head.brake);
-        let earliest = |until: Duration| until.min(brake).max(now);
+        let (now, start_delay) = (self.now(), self.cluster.head.rate_limited_until);
+        let earliest = |until: Duration| until.min(start_delay).max(now);
         let is_down = self.cluster.member(member).is_none_or(Member::is_down);
         match self.cluster.supervisor(&group).and_then(Supervisor::group).cloned() {
             Some(Group::TakingDown { from, not_before, charged })
@@ -118,8 +118,8 @@ impl Transition<'_> {
     /// How long a group waits for a member whose ending costs nothing: no restart is without a delay, and the one that was paid for
     /// may have waited out its own already.
     pub fn unpaid_delay(&mut self, path: &Path) -> Duration {
-        let stir = self.cluster.head.next_incarnation;
-        delay(&self.member(path).backoff, 0, dice(path, stir))
+        let salt = self.cluster.head.next_incarnation;
+        delay(&self.member(path).backoff, 0, pseudo_random(path, salt))
     }
 
     /// Starts a member that is down: at once, or in its turn where its supervisor starts its children in order.
@@ -142,7 +142,7 @@ impl Transition<'_> {
             Some(Group::Pending { .. } | Group::Starting) => {
                 self.stop_waiting(path);
                 self.set_group(path, Group::Settled);
-                self.release_new_places_below(path);
+                self.release_new_reservations_below(path);
                 self.start_all(path, Duration::ZERO);
             }
             Some(Group::Settled | Group::TakingDown { .. }) | None => {}
@@ -195,10 +195,12 @@ impl Transition<'_> {
             return;
         }
         for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
-            let place = self.cluster.process(&path).and_then(|process| process.place.as_ref());
+            let place = self.cluster.process(&path).and_then(|process| process.reservation.as_ref());
             // A way back is used only where no other node can take it.
-            if place.is_some_and(|place| refused.contains(&place.node)) && !keeps_way_back(&self.cluster, &path) {
-                self.release_place(&path);
+            if place.is_some_and(|place| refused.contains(&place.node))
+                && !has_drained_reservation(&self.cluster, &path)
+            {
+                self.release_reservation(&path);
             }
         }
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use crate::command::EventKind;
-use crate::placement::brake::brakes_of_a_start;
+use crate::placement::start_rate_limit::start_delays_below_supervisor;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, DownReason, Group, Member, ProcessPhase, SupervisorPhase};
 use crate::state::groups::is_group;
@@ -30,7 +30,7 @@ impl Transition<'_> {
     }
 
     /// The same, where a process is not placed before `brake` from now; what is below a supervisor is held back on its own.
-    fn start_after(&mut self, path: &Path, brake: Duration) {
+    fn start_after(&mut self, path: &Path, start_delay: Duration) {
         let member = self.member(path);
         if member.removed || (member.is_postponed() && member.is_down()) {
             return;
@@ -40,7 +40,7 @@ impl Transition<'_> {
             Body::Process(process) => match process.phase {
                 ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => {}
                 ProcessPhase::Down(_) if held => process.phase = ProcessPhase::Down(DownReason::Held),
-                ProcessPhase::Down(_) => self.start_process(path, brake),
+                ProcessPhase::Down(_) => self.start_process(path, start_delay),
             },
             Body::Supervisor(supervisor) => match supervisor.phase {
                 SupervisorPhase::Up { .. } | SupervisorPhase::Stopping { .. } => {}
@@ -71,9 +71,9 @@ impl Transition<'_> {
         if is_group(&self.cluster, path) {
             return self.begin_group(path);
         }
-        let brakes = brakes_of_a_start(self.cluster.records().head, children.len());
-        for (id, brake) in children.iter().zip(brakes) {
-            self.start_after(&path.child(id), brake);
+        let start_delays = start_delays_below_supervisor(self.cluster.records().head, children.len());
+        for (id, start_delay) in children.iter().zip(start_delays) {
+            self.start_after(&path.child(id), start_delay);
         }
     }
 }

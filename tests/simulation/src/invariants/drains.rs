@@ -44,11 +44,11 @@ pub(super) fn a_temporary_child_ends_with_the_last_of_its_group(
         let Some(run) = after.run(path).filter(begins) else { continue };
         let goes_on = |other: &Path| {
             let stays = after.run(other).is_some_and(|other| other.stopping.is_none() && other.session == run.session);
-            let is_placed = after.process(other).is_some_and(|process| process.place.is_some());
+            let is_placed = after.process(other).is_some_and(|process| process.reservation.is_some());
             stays && !is_placed && is_there(after, other, &run.node) && !is_held_or_removed(after, other)
         };
         let together = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
-        let mut places = together.iter().filter_map(|other| after.process(other)?.place.as_ref());
+        let mut places = together.iter().filter_map(|other| after.process(other)?.reservation.as_ref());
         let is_current = after.nodes.get(&run.node).is_some_and(|node| node.current == Some(run.session))
             && places.all(|place| place.node == run.node);
         if let Some(other) = others(after, path).into_iter().find(|other| is_current && goes_on(other)) {
@@ -69,7 +69,7 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
             Some(StopReason::Drain | StopReason::Move | StopReason::Group | StopReason::Shutdown)
         ) || (run.stopping == Some(StopReason::Update) && after.rollouts.stage(path).is_some())
             // The last member of that group may be a supervisor. Its children then have their places already.
-            || (run.stopping == Some(StopReason::Supervisor) && after.process(path).is_some_and(|it| it.place.is_some()));
+            || (run.stopping == Some(StopReason::Supervisor) && after.process(path).is_some_and(|it| it.reservation.is_some()));
         let old = before.run(path).filter(|old| old.incarnation == run.incarnation);
         is_asked && old.is_none_or(|old| old.stopping.is_none()) && matches!(run.stage, Stage::Ready { .. })
     };
@@ -109,6 +109,6 @@ fn others(cluster: &Cluster, path: &Path) -> Vec<Path> {
 }
 
 fn is_there(cluster: &Cluster, path: &Path, node: &NodeName) -> bool {
-    let place = cluster.process(path).and_then(|process| process.place.as_ref());
+    let place = cluster.process(path).and_then(|process| process.reservation.as_ref());
     cluster.run(path).is_some_and(|run| run.node == *node) || place.is_some_and(|place| place.node == *node)
 }

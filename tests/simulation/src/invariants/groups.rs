@@ -20,7 +20,7 @@ pub(super) fn waits_for_its_turn(cluster: &Cluster, path: &Path) -> bool {
 }
 
 pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) -> Result<(), Broken> {
-    for (path, member, process) in processes(cluster).filter(|(_, _, process)| process.place.is_some()) {
+    for (path, member, process) in processes(cluster).filter(|(_, _, process)| process.reservation.is_some()) {
         let mut above = path.parent();
         let (mut in_a_group, mut starts_again) = (false, false);
         while let Some(at) = above {
@@ -159,8 +159,11 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
             .iter()
             .filter(|path| !is_reserved(cluster.into(), path, false))
             .partition(|path| is_reserved(cluster.into(), path, true));
-        let nodes: BTreeSet<&NodeName> =
-            back.iter().filter_map(|path| cluster.process(path)?.place.as_ref()).map(|place| &place.node).collect();
+        let nodes: BTreeSet<&NodeName> = back
+            .iter()
+            .filter_map(|path| cluster.process(path)?.reservation.as_ref())
+            .map(|place| &place.node)
+            .collect();
         let together: Vec<Path> = rest.iter().filter_map(|path| colocated_by(cluster, path)).collect();
         let is_one = together.is_empty() || (nodes.len() == 1 && together.iter().all(|by| path.is_within(by)));
         for name in nodes.into_iter().filter(|_| is_one) {
@@ -197,7 +200,7 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
             let mut waiting =
                 later.flat_map(|member| cluster.walk(&member)).filter(|other| is_reserved(cluster.into(), other, true));
             let fits = |other: &Path| {
-                let place = cluster.process(other).and_then(|process| process.place.as_ref());
+                let place = cluster.process(other).and_then(|process| process.reservation.as_ref());
                 place.is_some_and(|place| all_fit_beside(cluster, &starting, place))
             };
             if let Some(other) = waiting.find(fits) {
@@ -216,8 +219,11 @@ fn all_fit_beside(cluster: &Cluster, starting: &[Path], Reservation { node: name
     let all: BTreeSet<Path> = starting.iter().cloned().chain(together).collect();
     let mut needed: u64 = 0;
     for (path, process) in all.iter().filter_map(|path| Some((path, cluster.process(path)?))) {
-        let nodes =
-            cluster.run(path).map(|run| &run.node).into_iter().chain(process.place.as_ref().map(|place| &place.node));
+        let nodes = cluster
+            .run(path)
+            .map(|run| &run.node)
+            .into_iter()
+            .chain(process.reservation.as_ref().map(|place| &place.node));
         match nodes.collect::<BTreeSet<&NodeName>>() {
             nodes if nodes.iter().any(|other| *other != name) => return false,
             nodes if nodes.is_empty() => needed += u64::from(process.spec.slots),

@@ -27,7 +27,7 @@ fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>
 pub(super) fn messages_are_conserved(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let (waiting, in_flight, dead) = (mailbox.waiting(), mailbox.in_flight(), mailbox.dead.len() as u64);
-        let ledger = &mailbox.ledger;
+        let ledger = &mailbox.counters;
         if ledger.enqueued != ledger.done + dead + waiting + in_flight + ledger.purged {
             return Err(format!("{ledger:?}, {dead} dead, {waiting} waiting, {in_flight} in flight"));
         }
@@ -224,7 +224,8 @@ pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), 
 /// Suspects share a worker only with each other, and the search occupies one worker.
 pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
-        let suspicion = |number: &u64| mailbox.messages[*number].trouble.as_ref().map(|trouble| trouble.suspicion);
+        let suspicion =
+            |number: &u64| mailbox.messages[*number].failure_record.as_ref().map(|trouble| trouble.suspicion);
         let mut searchers = Vec::new();
         for (path, worker) in &mailbox.workers {
             let Some(run) = &worker.run else { continue };
@@ -286,7 +287,9 @@ pub(super) fn each_undecided_message_waits_for_a_worker_under_test(cluster: &Clu
             is_undecided != (message.state == State::Undecided) || (is_undecided && !tested.contains(number))
         };
         match mailbox.messages.iter().filter(|(number, _)| !is_unswept(mailbox, *number)).find(is_wrong) {
-            Some((number, message)) => Err(format!("{number} is {:?} with {:?}", message.state, message.trouble)),
+            Some((number, message)) => {
+                Err(format!("{number} is {:?} with {:?}", message.state, message.failure_record))
+            }
             None => Ok(()),
         }
     })
@@ -330,8 +333,9 @@ pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -
 /// Each charge of the life has its evidence, as far as evidence is kept.
 pub(super) fn each_charge_has_its_evidence(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
-        let waiting = mailbox.messages.iter().filter_map(|(number, message)| Some((number, message.trouble.as_ref()?)));
-        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.trouble));
+        let waiting =
+            mailbox.messages.iter().filter_map(|(number, message)| Some((number, message.failure_record.as_ref()?)));
+        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.failure_record));
         for (number, trouble) in waiting.chain(dead) {
             let count = |payer: Payer| {
                 let of_life = trouble.attempts.iter().filter(|one| one.life == trouble.life && one.payer == payer);
@@ -399,7 +403,8 @@ pub(super) fn what_a_mailbox_keeps_is_bounded(cluster: &Cluster) -> Result<(), B
 /// What a message went through, wherever it is.
 fn went_through(mailbox: &Mailbox, number: u64) -> Option<(u32, u32)> {
     let waiting = mailbox.messages.get(number).map(|message| (message.life(), message.charged()));
-    waiting.or_else(|| mailbox.dead.get(&number).map(|letter| (letter.trouble.life, letter.trouble.charged)))
+    waiting
+        .or_else(|| mailbox.dead.get(&number).map(|letter| (letter.failure_record.life, letter.failure_record.charged)))
 }
 
 pub(super) fn charged_never_falls_within_a_life(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
@@ -422,7 +427,7 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
     for (path, old) in &before.mail {
         let Some(new) = after.mailbox(path) else { continue };
         let counts = |mailbox: &Mailbox| {
-            let ledger = &mailbox.ledger;
+            let ledger = &mailbox.counters;
             [
                 ledger.enqueued,
                 ledger.done,
@@ -434,7 +439,7 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
             ]
         };
         if counts(new).iter().zip(counts(old)).any(|(new, old)| *new < old) {
-            return Err(format!("{path} counted {:?}, then {:?}", old.ledger, new.ledger));
+            return Err(format!("{path} counted {:?}, then {:?}", old.counters, new.counters));
         }
     }
     for (name, node) in &before.nodes {
@@ -450,12 +455,12 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
 /// By who paid, or as undecided.
 pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let attempts = |mailbox: &Mailbox, number: u64| {
-        let waiting = mailbox.messages.get(number).map(|message| message.trouble.as_ref());
-        let trouble = waiting.or_else(|| mailbox.dead.get(&number).map(|letter| Some(&letter.trouble)))?;
+        let waiting = mailbox.messages.get(number).map(|message| message.failure_record.as_ref());
+        let trouble = waiting.or_else(|| mailbox.dead.get(&number).map(|letter| Some(&letter.failure_record)))?;
         Some(trouble.map_or(0, |trouble| trouble.attempts.len() as u64 + u64::from(trouble.left_out)))
     };
     let counted = |mailbox: &Mailbox| {
-        let ledger = &mailbox.ledger;
+        let ledger = &mailbox.counters;
         let paid = ledger.charged + ledger.worker_paid + ledger.node_losses + ledger.several + ledger.unpaid;
         paid + mailbox.messages.values().map(|message| u64::from(message.counted() - message.charged())).sum::<u64>()
     };
@@ -472,7 +477,10 @@ pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: 
             .map(|number| attempts(new, number).unwrap_or_default() - attempts(old, number).unwrap_or_default());
         let (ended, risen) = (ended.sum::<u64>(), counted(new).checked_sub(counted(old)));
         if risen != Some(ended) {
-            return Err(format!("{ended} attempts of {path} failed, and {risen:?} more are counted: {:?}", new.ledger));
+            return Err(format!(
+                "{ended} attempts of {path} failed, and {risen:?} more are counted: {:?}",
+                new.counters
+            ));
         }
     }
     Ok(())
@@ -488,18 +496,18 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
             new.dead.iter().filter(|(number, _)| known.is_none_or(|old| !old.dead.contains_key(*number)))
         {
             let old = known.unwrap_or(new);
-            let spent = |mailbox: &Mailbox| mailbox.spec.max_attempts.are_spent(letter.trouble.charged);
+            let spent = |mailbox: &Mailbox| mailbox.spec.max_attempts.are_spent(letter.failure_record.charged);
             let is_due = match letter.kind {
                 DeathKind::Attempts => spent(old) || spent(new),
                 DeathKind::NodeLosses => {
-                    letter.trouble.node_losses >= old.spec.max_node_losses.min(new.spec.max_node_losses)
+                    letter.failure_record.node_losses >= old.spec.max_node_losses.min(new.spec.max_node_losses)
                 }
                 DeathKind::Rejected => true,
                 DeathKind::Expired => letter.content.expiry().is_some_and(|time| time <= after.head.now),
                 DeathKind::Closed => new.closed.is_some(),
             };
             if !is_due {
-                return Err(format!("{number} of {path} died by {}: {:?}", letter.kind, letter.trouble));
+                return Err(format!("{number} of {path} died by {}: {:?}", letter.kind, letter.failure_record));
             }
         }
     }
@@ -514,7 +522,7 @@ pub(super) fn an_entry_sweeps_so_many_and_no_more(before: &Cluster, after: &Clus
         // What a verdict decides on dies of an attempt more than it had.
         let is_swept = |(number, message): &(u64, &Message)| {
             let is_charged = |letter: &Arc<DeadLetter>| {
-                letter.kind == DeathKind::Attempts && letter.trouble.charged > message.charged()
+                letter.kind == DeathKind::Attempts && letter.failure_record.charged > message.charged()
             };
             // Undecided messages return together, like those that a worker held.
             let waited = !matches!(message.state, State::Held(_) | State::Undecided);

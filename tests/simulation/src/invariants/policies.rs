@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::Path;
 use pando_supervision::cluster::{Cluster, Process, Run, Stage, StopReason};
-use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::state::rollouts::ReplacementStage;
 use pando_supervision::state::spec_history::SPECS_KEPT;
 
@@ -25,13 +25,17 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
                 cluster.rollouts.stage(path)
             ));
         }
-        if cluster.run(path).is_some_and(Run::is_gated) && !cluster.gates.waiting().contains_key(path) {
+        if cluster.run(path).is_some_and(Run::awaits_dependency)
+            && !cluster.dependency_waits.waiting().contains_key(path)
+        {
             return Err(format!("{path} is gated and stands in no line"));
         }
     }
-    for (path, (_, at)) in cluster.gates.waiting() {
-        let goes_on = cluster.gates.gates().get(at).is_some_and(|gate| gate.wake.is_some());
-        if !cluster.run(path).is_some_and(Run::is_gated) || (!goes_on && cluster.missing_dependency(path).is_none()) {
+    for (path, (_, at)) in cluster.dependency_waits.waiting() {
+        let goes_on = cluster.dependency_waits.by_dependency().get(at).is_some_and(|gate| gate.wake.is_some());
+        if !cluster.run(path).is_some_and(Run::awaits_dependency)
+            || (!goes_on && cluster.missing_dependency(path).is_none())
+        {
             return Err(format!("{path} waits for {at} without a reason"));
         }
     }
@@ -107,7 +111,7 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
 ) -> Result<(), Broken> {
     for (path, ..) in processes(after) {
         let free = |cluster: &Cluster| {
-            cluster.run(path).filter(|run| run.gate != GateStage::Waiting).map(|run| run.incarnation)
+            cluster.run(path).filter(|run| run.dependency_stage != DependencyStage::Waiting).map(|run| run.incarnation)
         };
         if free(after).is_some()
             && free(after) != free(before)

@@ -126,7 +126,7 @@ fn a_run_keeps_its_place(before: &Cluster, after: &Cluster) -> Result<(), Broken
     for (path, _, process) in processes(after) {
         let ProcessPhase::Assigned(run) = &process.phase else { continue };
         let Some(old) = before.run(path).filter(|old| old.incarnation == run.incarnation) else { continue };
-        if (&run.node, run.delay, run.keep) != (&old.node, old.delay, old.keep)
+        if (&run.node, run.delay, run.survives_disconnect) != (&old.node, old.delay, old.survives_disconnect)
             || ![old.slots, process.spec.slots].contains(&run.slots)
         {
             return Err(format!("{path} incarnation {} moved from {} to {}", run.incarnation, old.node, run.node));
@@ -134,7 +134,7 @@ fn a_run_keeps_its_place(before: &Cluster, after: &Cluster) -> Result<(), Broken
         // What is kept goes on under a newer session of its node, by a word said under that one.
         let (from, to) = (old.session, run.session);
         let observed = |cluster: &Cluster| cluster.session(&run.node, to).map(|session| session.observed);
-        if from != to && !(run.keep && from < to && observed(after) > observed(before)) {
+        if from != to && !(run.survives_disconnect && from < to && observed(after) > observed(before)) {
             return Err(format!("{path} incarnation {} went over from {from} to {to}", run.incarnation));
         }
         if old.stopping.is_some() && run.stopping != old.stopping {
@@ -367,7 +367,7 @@ fn what_stays_together_is_placed_together(before: &Cluster, after: &Cluster) -> 
         let others: Vec<Path> = after.walk(&by).into_iter().filter(|other| other != path).collect();
         let stays = |other: &Path| {
             let (old, new) = (before.run(other)?, after.run(other)?);
-            let is_to_follow = after.process(other).is_some_and(|process| process.place.is_some());
+            let is_to_follow = after.process(other).is_some_and(|process| process.reservation.is_some());
             let same = old.incarnation == new.incarnation && old.stopping.is_none() && new.stopping.is_none();
             let same = same && !is_to_follow;
             same.then(|| new.node.clone())
@@ -392,7 +392,7 @@ fn what_stays_together_is_placed_together(before: &Cluster, after: &Cluster) -> 
 /// it.
 fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     for (path, _, process) in processes(after) {
-        if let Some(place) = &process.place
+        if let Some(place) = &process.reservation
             && !was_on(before, path, &place.node)
             && is_drained(before, &place.node)
             && is_drained(after, &place.node)
@@ -426,7 +426,8 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
 fn has_to_be_beside(before: &Cluster, after: &Cluster, path: &Path, node: &NodeName) -> bool {
     let goes_back_to = |other: &Path| {
         // Where the room there decided that all start, one may find another node when it is its turn.
-        let places = [before, after].map(|cluster| cluster.process(other).and_then(|process| process.place.as_ref()));
+        let places =
+            [before, after].map(|cluster| cluster.process(other).and_then(|process| process.reservation.as_ref()));
         let kept = places.into_iter().flatten().map(|place| &place.node);
         // So it may in the same step in which it ended there: it had its way back in between.
         let goes_on = |old: &&Run| after.run(other).is_some_and(|run| run.incarnation == old.incarnation);
@@ -450,7 +451,7 @@ fn has_to_be_beside(before: &Cluster, after: &Cluster, path: &Path, node: &NodeN
 fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     for (path, member, process) in processes(after) {
         let ran = before.run(path).map(|old| (&old.node, old.session));
-        let place = before.process(path).and_then(|process| process.place.as_ref());
+        let place = before.process(path).and_then(|process| process.reservation.as_ref());
         let was_to_go_back = place.map(|place| (&place.node, place.session)).filter(|_| ran.is_none());
         let Some((node, session)) = ran.or(was_to_go_back).filter(|(node, _)| is_drained(before, node)) else {
             continue;
@@ -482,7 +483,7 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
         if is_to_run
             && !has_left
             && !is_given_up
-            && process.place.is_none()
+            && process.reservation.is_none()
             && returns(after.into(), path, node, session)
         {
             return Err(format!("{path} ended on {node}, which is drained, and has no place to start again"));
@@ -509,7 +510,7 @@ fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> R
         if begins && !has_room_to_start(after, path, None) && member.restart != Restart::Temporary {
             return Err(format!("{path} is asked to leave {} and has no place to go", run.node));
         }
-        let was_decided = before.process(path).is_some_and(|process| process.place.is_some());
+        let was_decided = before.process(path).is_some_and(|process| process.reservation.is_some());
         if begins && !was_decided && member.restart != Restart::Temporary {
             let with = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
             let waits = |cluster: &Cluster, path: &Path| {
@@ -571,7 +572,7 @@ fn starting_again(cluster: &Cluster, member: &Path) -> Vec<Path> {
 
 /// Whether a process has a place on a node that takes work, or runs on such.
 fn has_room_to_start(cluster: &Cluster, path: &Path, run: Option<(&NodeName, SessionId)>) -> bool {
-    let place = cluster.process(path).and_then(|process| process.place.as_ref());
+    let place = cluster.process(path).and_then(|process| process.reservation.as_ref());
     let rooms = place.map(|place| (&place.node, place.session)).into_iter().chain(run);
     let takes_work = |(name, session): (&NodeName, SessionId)| {
         cluster.nodes.get(name).is_some_and(|node| !node.drained && node.current == Some(session))
@@ -589,7 +590,7 @@ fn is_ungrouped(supervisor: &Supervisor) -> bool {
 
 /// Whether a process ran on a node, or had a place there.
 fn was_on(cluster: &Cluster, path: &Path, node: &NodeName) -> bool {
-    let place = cluster.process(path).and_then(|process| process.place.as_ref());
+    let place = cluster.process(path).and_then(|process| process.reservation.as_ref());
     cluster.run(path).is_some_and(|run| run.node == *node) || place.is_some_and(|place| place.node == *node)
 }
 

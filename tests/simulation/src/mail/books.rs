@@ -189,9 +189,11 @@ impl Books {
     /// # Errors
     /// One was.
     pub fn innocents_are_not_charged(mailbox: &Mailbox, is_innocent: impl Fn(&[u8]) -> bool) -> Result<(), String> {
-        let waiting =
-            mailbox.messages.iter().filter_map(|(number, one)| Some((number, &one.content, one.trouble.as_ref()?)));
-        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.content, &letter.trouble));
+        let waiting = mailbox
+            .messages
+            .iter()
+            .filter_map(|(number, one)| Some((number, &one.content, one.failure_record.as_ref()?)));
+        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.content, &letter.failure_record));
         for (number, content, trouble) in
             waiting.chain(dead).filter(|(_, content, _)| is_innocent(content.payload.bytes()))
         {

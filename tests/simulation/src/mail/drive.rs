@@ -150,7 +150,8 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
         }
     }
     let mailbox = sim.mailbox().ok_or("the mailbox is gone")?;
-    let is_accused_twice = |message: &&Message| message.trouble.as_ref().is_some_and(|trouble| trouble.node_losses > 1);
+    let is_accused_twice =
+        |message: &&Message| message.failure_record.as_ref().is_some_and(|trouble| trouble.node_losses > 1);
     if !mailbox.dead.is_empty() || mailbox.messages.values().any(|message| is_accused_twice(&message)) {
         return Err(format!("one outage counted twice: {:?}, {:?}", mailbox.dead, mailbox.messages));
     }

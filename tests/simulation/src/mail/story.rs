@@ -202,14 +202,14 @@ impl Story {
 
     /// How many attempts a message was charged with, whether it waits or is dead.
     pub fn charged(&self, number: u64) -> u32 {
-        let dead = self.mailbox().dead.get(&number).map(|letter| letter.trouble.charged);
+        let dead = self.mailbox().dead.get(&number).map(|letter| letter.failure_record.charged);
         dead.or(self.mailbox().messages.get(number).map(Message::charged)).unwrap_or_else(|| panic!("no {number}"))
     }
 
     /// The attempts at a message.
     pub fn attempts(&self, number: u64) -> Vec<Attempt> {
-        let dead = self.mailbox().dead.get(&number).map(|letter| letter.trouble.clone());
-        let trouble = dead.or(self.mailbox().messages.get(number).and_then(|one| one.trouble.clone()));
+        let dead = self.mailbox().dead.get(&number).map(|letter| letter.failure_record.clone());
+        let trouble = dead.or(self.mailbox().messages.get(number).and_then(|one| one.failure_record.clone()));
         trouble.map(|trouble| trouble.attempts.iter().map(|one| one.as_ref().clone()).collect()).unwrap_or_default()
     }
 

@@ -26,7 +26,7 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     };
     let sessions = || node.sessions.values();
     let runs = sessions().flat_map(|session| session.assigned.iter());
-    let mut there = runs.chain(sessions().flat_map(|session| session.kept.iter().filter(is_wanted)));
+    let mut there = runs.chain(sessions().flat_map(|session| session.reserved.iter().filter(is_wanted)));
     let stays =
         |path: &Path| step.before.process(path).is_some_and(|one| one.spec.job.is_some() || one.spec.on_every_node);
     match there.find(|path| !is_named(path) && !stays(path)) {

@@ -51,7 +51,7 @@ fn what_is_mended_waits_for_no_delay(step: Step<'_>, applied: &Applied) -> Resul
             Some(Group::Pending { pending, .. }) => pending.not_before,
             Some(Group::Settled | Group::Starting) | None => continue,
         };
-        if until > step.now().max(step.after.head.brake) {
+        if until > step.now().max(step.after.head.rate_limited_until) {
             return Err(format!("what is mended waits for no delay: {path} does until {until:?}"));
         }
     }

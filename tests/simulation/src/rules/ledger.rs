@@ -238,7 +238,7 @@ impl Ledger {
         // A group waits for the longest delay of those that ended, and of those that it takes down while they wait: also for the
         // brake of a loss in this very step.
         let delays = group_starts(step.before, path).into_iter().chain(delays_in_its_group(step.before, path));
-        let until = delays.fold(step.after.head.brake, Duration::max);
+        let until = delays.fold(step.after.head.rate_limited_until, Duration::max);
         let longest = longest.max(until.saturating_sub(step.now()));
         if wait < shortest || wait > longest {
             return Err(format!("delay {n} of {path} is {wait:?}, expected {shortest:?} to {longest:?}"));

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use pando_supervision::cluster::{Body, Cluster, Member, ProcessPhase, Run, SupervisorPhase};
-use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::dependency_waits::DependencyStage;
 
 /// Each node with its slots and labels, then each member with its phase; indented by depth.
 pub fn picture(cluster: &Cluster) -> String {
@@ -46,7 +46,8 @@ fn of_member(member: &Member) -> String {
                 ProcessPhase::Assigned(run) => of_run(run),
                 phase => format!("{phase:?}"),
             };
-            let place = process.place.as_ref().map(|place| format!(", place on {}", place.node)).unwrap_or_default();
+            let place =
+                process.reservation.as_ref().map(|place| format!(", place on {}", place.node)).unwrap_or_default();
             format!("{} slots, {:?}: {phase}{place}", process.spec.slots, process.spec.place)
         }
     };
@@ -55,7 +56,11 @@ fn of_member(member: &Member) -> String {
 
 fn of_run(run: &Run) -> String {
     let stopping = run.stopping.map(|why| format!(", stopping: {why:?}")).unwrap_or_default();
-    let gate = if run.gate == GateStage::Ungated { String::new() } else { format!(", gate: {:?}", run.gate) };
+    let gate = if run.dependency_stage == DependencyStage::NoDependencies {
+        String::new()
+    } else {
+        format!(", gate: {:?}", run.dependency_stage)
+    };
     format!(
         "{:?} on {} under {} since {:?} after {:?}{gate}{stopping}",
         run.stage, run.node, run.session, run.since, run.delay

@@ -74,7 +74,7 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
 /// Whether a child that ran on a drained node starts there again.
 fn goes_back(step: Step<'_>, path: &Path, run: &Run) -> bool {
     let ran_there = step.before.run(path).is_some_and(|old| old.node == run.node);
-    let place = step.before.process(path).and_then(|process| process.place.as_ref());
+    let place = step.before.process(path).and_then(|process| process.reservation.as_ref());
     let is_drained = step.after.nodes.get(&run.node).is_some_and(|node| node.drained);
     is_drained && (ran_there || place.is_some_and(|place| place.node == run.node))
 }
@@ -94,20 +94,20 @@ fn is_placed_with_others(step: Step<'_>, path: &Path) -> bool {
     // Room that is kept for a group counts; where it changed in this step, it may have been another when the place was chosen.
     let kept = |cluster: &Cluster| {
         let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
-        sessions.flat_map(|session| session.kept.iter().cloned()).collect::<Vec<_>>()
+        sessions.flat_map(|session| session.reserved.iter().cloned()).collect::<Vec<_>>()
     };
     with_others || kept(step.before) != kept(step.after)
 }
 
 /// Where a child is going to run, or runs.
 fn whereabouts<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    let place = cluster.process(path)?.place.as_ref().map(|place| &place.node);
+    let place = cluster.process(path)?.reservation.as_ref().map(|place| &place.node);
     place.or(cluster.run(path).map(|run| &run.node))
 }
 
 /// The node for which a run is planned that has no place there yet.
 fn destination<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    let run = cluster.run(path).filter(|_| cluster.process(path).is_some_and(|one| one.place.is_none()))?;
+    let run = cluster.run(path).filter(|_| cluster.process(path).is_some_and(|one| one.reservation.is_none()))?;
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
 
@@ -126,7 +126,7 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         // One that lost the place to which it was to move is where it ran, and nothing was chosen.
         let runs_on = |path: &Path| {
             let [before, after] = [step.before, step.after].map(|cluster| cluster.run(path).map(|run| run.incarnation));
-            after == before && step.after.process(path).is_some_and(|process| process.place.is_none())
+            after == before && step.after.process(path).is_some_and(|process| process.reservation.is_none())
         };
         // A member of a group gives up another place for the node on which it has just ended.
         let returns = |path: &Path| {
@@ -152,7 +152,7 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         let run = |cluster: &Cluster, path: &Path| cluster.run(path).map(|run| run.incarnation);
         let starts =
             |cluster: &Cluster| cluster.supervisor(&parent).and_then(|one| one.group()) == Some(&Group::Starting);
-        let has_place = |path: &Path| step.after.process(path).is_some_and(|process| process.place.is_some());
+        let has_place = |path: &Path| step.after.process(path).is_some_and(|process| process.reservation.is_some());
         let group_begins = starts(step.after) && !starts(step.before);
         let begins =
             |path: &&Path| run(step.after, path) != run(step.before, path) || (group_begins && has_place(path));
@@ -215,13 +215,13 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
 /// Such a node may have been full in the middle of the step.
 fn has_released_a_place(step: Step<'_>, name: &NodeName) -> bool {
     let sessions = step.before.nodes.get(name).into_iter().flat_map(|node| node.sessions.values());
-    sessions.flat_map(|session| &session.kept).any(|path| whereabouts(step.after, path) != Some(name))
+    sessions.flat_map(|session| &session.reserved).any(|path| whereabouts(step.after, path) != Some(name))
 }
 
 /// What a node takes besides this run.
 fn others(node: &Node, name: &NodeName, run: &Run) -> (u64, usize) {
     let used: u64 = node.sessions.values().map(|session| u64::from(session.used)).sum();
-    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
+    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.reserved.len()).sum();
     if *name == run.node { (used - u64::from(run.slots), children - 1) } else { (used, children) }
 }
 
@@ -370,7 +370,7 @@ fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(
 /// While starts after a loss are held back, a supervisor that starts has no more than fifty children that start with it at once.
 fn what_starts_during_a_brake_is_braked(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     const FREE: usize = 50;
-    if step.before.head.brake <= step.now() {
+    if step.before.head.rate_limited_until <= step.now() {
         return Ok(());
     }
     let begins = applied.events.iter().filter(|event| event.kind == EventKind::SupervisorStarted);

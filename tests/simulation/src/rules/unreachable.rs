@@ -3,7 +3,7 @@
 use pando_protocol::ids::Path;
 use pando_protocol::session::Observation;
 use pando_supervision::cluster::{Run, Stage};
-use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::{Cluster, Command, EndProof};
 
 use super::payers::Step;
@@ -42,7 +42,8 @@ fn what_a_runner_names_goes_on_under_its_session(step: Step<'_>) -> Result<(), S
         let Some(old) = step.before.run(&named.path).filter(|old| old.incarnation == named.incarnation) else {
             continue;
         };
-        let is_theirs = old.keep && old.node == *node && old.session < *session && sessions.contains(&old.session);
+        let is_theirs =
+            old.survives_disconnect && old.node == *node && old.session < *session && sessions.contains(&old.session);
         let goes_on = step
             .after
             .run(&named.path)
@@ -59,9 +60,9 @@ fn the_end_of_a_lease_ends_nothing_that_is_kept(step: Step<'_>) -> Result<(), St
     let Command::EndSession { node, session, proof: EndProof::Lease } = step.command else { return Ok(()) };
     let Some(known) = step.before.session(node, *session).filter(|known| known.observed > 0) else { return Ok(()) };
     for path in &known.assigned {
-        let Some(old) =
-            step.before.run(path).filter(|old| old.keep && !old.continues() && old.gate != GateStage::Waiting)
-        else {
+        let Some(old) = step.before.run(path).filter(|old| {
+            old.survives_disconnect && !old.continues() && old.dependency_stage != DependencyStage::Waiting
+        }) else {
             continue;
         };
         // It may be asked to end, for the sake of those that are lost.

@@ -8,8 +8,8 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Readiness};
 use pando_supervision::mail::{
-    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, Ledger, Mailbox, Message, MessageLabel, Pace, Payer,
-    State, StoredReply, Strike, Sweep, Trouble, Worker, WorkerRun,
+    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, FailureRecord, Mailbox, MailboxCounters, Message,
+    MessageLabel, Pace, Payer, State, StoredReply, Strike, Sweep, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::intensity::Rate;
@@ -79,8 +79,8 @@ fn mailbox() -> Mailbox {
     }
 }
 
-fn ledger() -> Ledger {
-    Ledger {
+fn ledger() -> MailboxCounters {
+    MailboxCounters {
         enqueued: 300,
         done: 280,
         purged: 1,
@@ -158,8 +158,8 @@ fn letter(kind: DeathKind) -> DeadLetter {
     }
 }
 
-fn trouble() -> Trouble {
-    Trouble {
+fn trouble() -> FailureRecord {
+    FailureRecord {
         life: 2,
         charged: 3,
         undecided: 1,

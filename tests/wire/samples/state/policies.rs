@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::spec::{Otherwise, UpdatePolicy};
 use pando_supervision::parts::Part;
-use pando_supervision::state::gates::StartGate;
+use pando_supervision::state::dependency_waits::DependencyWait;
 use pando_supervision::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use pando_supervision::state::spec_history::KeptSpec;
 
@@ -22,7 +22,7 @@ pub fn parts() -> Vec<Part> {
         wake: Some(time),
     };
     let replacement = |stage| Replacement { relapses: 1, ..Replacement::new(path(10), 3, stage) };
-    let scout = Some((path(11), Incarnation(5), time));
+    let trial_start = Some((path(11), Incarnation(5), time));
     vec![
         Part::KeptSpec(KeptSpec {
             number: 3,
@@ -41,8 +41,11 @@ pub fn parts() -> Vec<Part> {
             replacement(ReplacementStage::OnTrial { deadline: time * 2, passes: Some((Incarnation(5), time)) }),
         ),
         Part::Replacement(path(14), replacement(ReplacementStage::Passed)),
-        Part::Gate(path(10), StartGate { since: time, scout, is_proven: true, opens: time * 2, wake: Some(time * 3) }),
-        Part::Gated(path(12), time, path(10)),
+        Part::DependencyWait(
+            path(10),
+            DependencyWait { since: time, trial_start, is_proven: true, opens: time * 2, wake: Some(time * 3) },
+        ),
+        Part::Dependent(path(12), time, path(10)),
         Part::Spawned(path(10), Arc::new([("user".into(), "alice".into())].into())),
         Part::Task(path(11), time),
     ]

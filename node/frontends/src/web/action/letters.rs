@@ -46,7 +46,7 @@ pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
 }
 
 fn mentions(letter: &DeadLetter, text: &str) -> bool {
-    let mut attempts = letter.trouble.attempts.iter();
+    let mut attempts = letter.failure_record.attempts.iter();
     letter.why.contains(text)
         || attempts.any(|attempt| attempt.why.contains(text) || attempt.stderr.contains(text))
         || payload_start(letter).contains(text)

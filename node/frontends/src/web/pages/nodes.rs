@@ -114,7 +114,7 @@ fn button(row: &NodeRow, visit: &PageVisit) -> Markup {
 }
 
 fn role(row: &NodeRow, visit: &PageVisit) -> &'static str {
-    match visit.survey.cluster.head.standing.members.get(&row.name) {
+    match visit.survey.cluster.head.leadership.members.get(&row.name) {
         _ if visit.survey.leader.as_ref() == Some(&row.name) => "leader",
         Some(true) => "voter",
         Some(false) => "learner",

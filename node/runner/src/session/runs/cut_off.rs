@@ -12,7 +12,7 @@ use pando_protocol::session::{Desired, LocalRestart, Observation, Wanted};
 use pando_protocol::spec::ProcessSpec;
 use pando_supervision::desired::Local;
 use pando_supervision::nodes::cut_off::restarts_locally;
-use pando_supervision::state::intensity::{delay, dice};
+use pando_supervision::state::intensity::{delay, pseudo_random};
 
 use super::{SessionRun, SessionRuns};
 
@@ -194,7 +194,7 @@ impl SessionRuns {
             held.restarts.delays = 0;
         }
         let at = human::now().saturating_sub(u64::try_from(ended.elapsed().as_millis()).unwrap_or(0));
-        let delay = delay(&backoff, held.restarts.delays, dice(path, at));
+        let delay = delay(&backoff, held.restarts.delays, pseudo_random(path, at));
         held.restarts.delays = held.restarts.delays.saturating_add(1);
         let path = path.clone();
         let incarnation = *incarnation;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::mail::choice::{Choice, Company, another, has_enough, is_stuck};
-use crate::mail::{Mailbox, Message, Queues, State, Trouble, Worker};
-use crate::probes::look;
+use crate::mail::{FailureRecord, Mailbox, Message, Queues, State, Worker};
+use crate::probes::count_visit;
 
 /// `elsewhere`: nodes on which another mailbox tries a message alone.
 pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
@@ -64,7 +64,7 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
         };
         mailbox.workers.get(*path).is_some_and(|worker| is_able(worker))
     };
-    mailbox.free.iter().map(|(_, path)| path).inspect(|_| look()).filter(is_able)
+    mailbox.free.iter().map(|(_, path)| path).inspect(|_| count_visit()).filter(is_able)
 }
 
 /// Those that may get a message that was accused: a worker with a streak gets none while another is well, for what it dies of then
@@ -175,26 +175,26 @@ impl Mailbox {
         after: Option<Duration>,
         trial_at: u32,
     ) -> State {
-        let Some(trouble) = &message.trouble else { return State::Fresh };
-        if self.spec.max_attempts.are_spent(self.counted(number, trouble)) {
+        let Some(failure_record) = &message.failure_record else { return State::Fresh };
+        if self.spec.max_attempts.are_spent(self.counted(number, failure_record)) {
             return State::Undecided;
         }
         match after {
             Some(until) => State::Delayed(until),
-            None if trouble.node_losses >= trial_at => State::Risky,
-            None if trouble.accusation.is_some() => State::Suspect,
-            None if trouble.accused || trouble.life > 1 => State::Again,
+            None if failure_record.node_losses >= trial_at => State::Risky,
+            None if failure_record.accusation.is_some() => State::Suspect,
+            None if failure_record.accused || failure_record.life > 1 => State::Again,
             None => State::Fresh,
         }
     }
 
     /// Attempts that count toward the limit of a message. What it did to a worker that is taken for sick does not, as long as that is.
-    pub(super) fn counted(&self, number: u64, trouble: &Trouble) -> u32 {
-        if trouble.undecided == 0 {
-            return trouble.charged;
+    pub(super) fn counted(&self, number: u64, failure_record: &FailureRecord) -> u32 {
+        if failure_record.undecided == 0 {
+            return failure_record.charged;
         }
-        let crashes = self.crashes_on(number, trouble.life).filter(|(_, worker, _)| !worker.sick);
-        trouble.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
+        let crashes = self.crashes_on(number, failure_record.life).filter(|(_, worker, _)| !worker.sick);
+        failure_record.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
     }
 
     /// The workers that crashed on a message since they last succeeded, and how often without anybody who paid.

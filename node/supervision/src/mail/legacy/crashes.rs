@@ -24,8 +24,10 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 
 use crate::command::EventKind;
 use crate::mail::context::Mail;
-use crate::mail::{Accusation, Attempt, DeadLetter, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
-use crate::state::agenda::{FollowUp, Ruling};
+use crate::mail::{
+    Accusation, Attempt, DeadLetter, Delivery, FailureRecord, Mailbox, Message, Payer, State, Strike, Worker,
+};
+use crate::state::agenda::{DeferredCharge, FollowUp};
 use crate::state::cluster::{Run, StopReason};
 
 /// What a trial of a suspect says.
@@ -94,7 +96,7 @@ impl Mail<'_> {
         let (id, life) = (message.content.shown_id(number), message.life());
         let payer = if mailbox.workers.get(worker)?.sick {
             Payer::Worker
-        } else if message.trouble.as_ref().is_some_and(|trouble| trouble.guilty) {
+        } else if message.failure_record.as_ref().is_some_and(|failure_record| failure_record.guilty) {
             Payer::Message
         } else {
             Payer::Undecided
@@ -102,9 +104,9 @@ impl Mail<'_> {
         let attempt = self.crash_attempt(held, run, cause, payer);
         self.note_attempt(at, number, attempt);
         let mailbox = self.mailbox(at);
-        mailbox.trouble(number, |trouble| {
-            trouble.accused = true;
-            trouble.undecided += u32::from(payer == Payer::Undecided);
+        mailbox.failure_record(number, |failure_record| {
+            failure_record.accused = true;
+            failure_record.undecided += u32::from(payer == Payer::Undecided);
         });
         match payer {
             Payer::Message => self.charge_message(at, number),
@@ -151,7 +153,8 @@ impl Mail<'_> {
             self.put_back(at, number, false);
             return false;
         }
-        mailbox.dead.get(&number).is_some_and(|letter| letter.trouble.life == life) && mailbox.revive_innocent(number)
+        mailbox.dead.get(&number).is_some_and(|letter| letter.failure_record.life == life)
+            && mailbox.revive_innocent(number)
     }
 
     /// A worker ended while it worked on several messages: each is delivered alone.
@@ -172,9 +175,9 @@ impl Mail<'_> {
         for (number, held) in several {
             let attempt = self.crash_attempt(held, run, cause, Payer::OneOfSeveral);
             self.note_attempt(at, *number, attempt);
-            self.mailbox(at).trouble(*number, |trouble| {
-                trouble.accused = true;
-                trouble.accusation = Some(name);
+            self.mailbox(at).failure_record(*number, |failure_record| {
+                failure_record.accused = true;
+                failure_record.accusation = Some(name);
             });
             self.put_back(at, *number, false);
         }
@@ -188,9 +191,9 @@ impl Mail<'_> {
     /// A suspect was alone with a worker, or cannot be any more.
     pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
         let mailbox = self.mailbox(at);
-        let name = mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.accusation);
+        let name = mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.accusation);
         let Some(name) = name else { return };
-        mailbox.trouble(number, |trouble| trouble.accusation = None);
+        mailbox.failure_record(number, |failure_record| failure_record.accusation = None);
         let Some(accusation) = mailbox.accusations.get_mut(&name) else { return };
         let accusation = Arc::make_mut(accusation);
         accusation.open.remove(&number);
@@ -206,7 +209,7 @@ impl Mail<'_> {
                 false => "none of the messages that it worked on crashed a worker alone",
             };
             let pending = several_text(at, name);
-            self.agenda.add(FollowUp::NamePayer(Ruling {
+            self.agenda.add(FollowUp::NamePayer(DeferredCharge {
                 worker,
                 pending,
                 is_for_budget: !explained,
@@ -225,7 +228,7 @@ impl Mail<'_> {
             let Strike { message: number, life, crashes } = strike;
             let mailbox = self.mailbox(at);
             if mailbox.messages.get(number).is_some_and(|message| message.life() == life) {
-                mailbox.trouble(number, |trouble| trouble.guilty = true);
+                mailbox.failure_record(number, |failure_record| failure_record.guilty = true);
             }
             let payer = if was_sick { Payer::Replaced } else { Payer::Message };
             let mut payers = vec![(worker.clone(), crashes, payer)];
@@ -273,7 +276,7 @@ impl Mail<'_> {
         let Strike { message: number, life, crashes: _ } = strike;
         let mailbox = self.mailbox(at);
         if mailbox.messages.get(number).is_none_or(|message| message.life() != life) {
-            mailbox.ledger.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
+            mailbox.counters.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
             return; // It was done, set aside, redriven or purged meanwhile.
         }
         for (worker, crashes, payer) in crashes {
@@ -291,15 +294,15 @@ impl Mail<'_> {
     /// Books crashes of a worker on a message in the evidence, in the ledger and in the worker's history.
     fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
         let mailbox = self.mailbox(at);
-        mailbox.trouble(number, |trouble| trouble.decide(worker, crashes, payer));
+        mailbox.failure_record(number, |failure_record| failure_record.decide(worker, crashes, payer));
         match payer {
-            Payer::Message => mailbox.ledger.charged += u64::from(crashes),
-            Payer::Worker => mailbox.ledger.worker_paid += u64::from(crashes),
-            _ => mailbox.ledger.unpaid += u64::from(crashes),
+            Payer::Message => mailbox.counters.charged += u64::from(crashes),
+            Payer::Worker => mailbox.counters.worker_paid += u64::from(crashes),
+            _ => mailbox.counters.unpaid += u64::from(crashes),
         }
         let id = mailbox.messages[number].content.shown_id(number);
         let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
-        self.agenda.add(FollowUp::NamePayer(Ruling {
+        self.agenda.add(FollowUp::NamePayer(DeferredCharge {
             worker: worker.clone(),
             pending,
             is_for_budget: payer == Payer::Worker,
@@ -353,7 +356,8 @@ impl Mail<'_> {
 impl Mailbox {
     /// Revives a dead letter whose attempts a sick worker has used up. Returns whether there was one.
     pub(super) fn revive_innocent(&mut self, number: u64) -> bool {
-        let is_innocent = |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.trouble.guilty;
+        let is_innocent =
+            |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.failure_record.guilty;
         let is_back =
             self.closed.is_none() && self.sweeps.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
         if is_back {
@@ -370,7 +374,7 @@ impl Mailbox {
     }
 }
 
-impl Trouble {
+impl FailureRecord {
     /// Says who pays for what it did to a worker. Its evidence may not be kept any more; it counts all the same.
     fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
         self.undecided -= crashes;

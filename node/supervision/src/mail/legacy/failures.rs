@@ -26,13 +26,13 @@ impl Mail<'_> {
         let mailbox = self.mailbox(at);
         if is_sick {
             // The node survived the message. Further trials would come first each time and block all other messages.
-            mailbox.trouble(number, |trouble| trouble.node_losses = 0);
+            mailbox.failure_record(number, |failure_record| failure_record.node_losses = 0);
         }
         let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
         self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
         if is_free {
-            self.mailbox(at).trouble(number, |trouble| trouble.accused = true); // Other messages get their turn.
+            self.mailbox(at).failure_record(number, |failure_record| failure_record.accused = true); // Other messages get their turn.
         } else {
             self.charge_message(at, number);
         }
@@ -45,7 +45,8 @@ impl Mail<'_> {
         let (now, mailbox) = (self.now(), self.mailbox(at));
         let mut shared = mailbox.worker(worker, |worker| worker.failures.take()).unwrap_or_default();
         let failures = Arc::make_mut(&mut shared);
-        let is_known_bad = mailbox.messages[*number].trouble.as_ref().is_some_and(|trouble| trouble.guilty);
+        let is_known_bad =
+            mailbox.messages[*number].failure_record.as_ref().is_some_and(|failure_record| failure_record.guilty);
         if !is_known_bad && (!failures.sick || failures.messages.len() < MESSAGES_KEPT) {
             failures.messages.insert(*number);
         }
@@ -75,7 +76,7 @@ impl Mail<'_> {
     /// The worker succeeded. If the same messages fail again, that says nothing about a worker.
     pub(super) fn end_failures(&mut self, at: &Path, worker: &Path, failures: &Failures) {
         for number in &failures.messages {
-            self.mailbox(at).trouble(*number, |trouble| trouble.guilty = true);
+            self.mailbox(at).failure_record(*number, |failure_record| failure_record.guilty = true);
         }
         if failures.announced {
             self.event(EventKind::WorkerWell, worker, format!("{worker} is well again: it handled a message of {at}"));

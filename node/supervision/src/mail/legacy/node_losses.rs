@@ -43,9 +43,9 @@ impl Mail<'_> {
             let attempt = self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss);
             self.note_attempt(at, *number, attempt);
 
-            self.mailbox(at).trouble(*number, |trouble| {
-                trouble.accused = true;
-                trouble.node_losses = losses;
+            self.mailbox(at).failure_record(*number, |failure_record| {
+                failure_record.accused = true;
+                failure_record.node_losses = losses;
             });
             if is_fatal {
                 let why = match losses {
@@ -63,6 +63,8 @@ impl Mail<'_> {
 
     fn losses_of(&self, held: &Delivery) -> u32 {
         let message = self.cluster.mailbox(&held.mailbox).and_then(|mailbox| mailbox.messages.get(held.message));
-        message.and_then(|message| message.trouble.as_ref()).map_or(0, |trouble| trouble.node_losses)
+        message
+            .and_then(|message| message.failure_record.as_ref())
+            .map_or(0, |failure_record| failure_record.node_losses)
     }
 }

@@ -6,7 +6,7 @@ use pando_protocol::ids::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Process, ProcessPhase};
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 
 /// The progress and the results of a job. Times in `u64` are wall-clock milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Process {
     pub fn runs_to_its_end(&self) -> bool {
         self.spec.job.is_some()
             && self.occasion().is_some()
-            && matches!(&self.phase, ProcessPhase::Assigned(run) if run.gate != GateStage::Waiting)
+            && matches!(&self.phase, ProcessPhase::Assigned(run) if run.dependency_stage != DependencyStage::Waiting)
     }
 
     /// What the run of a job is for, if there is one or one is about to start.

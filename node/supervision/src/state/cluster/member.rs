@@ -11,7 +11,7 @@ use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restar
 use serde::{Deserialize, Serialize};
 
 use super::{Children, CutOffCopy, FailingCheck, JobState, PoolRecovery, RunOutage, RunPlan, Tail};
-use crate::state::gates::GateStage;
+use crate::state::dependency_waits::DependencyStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
 
@@ -124,7 +124,7 @@ pub struct Process {
     /// Nodes that refused it since it was last started: tried last, and each at the node's charge only once.
     pub refused_by: BTreeSet<NodeName>,
     /// Room that is kept for its next run, while its group starts in order or it is moved.
-    pub place: Option<Reservation>,
+    pub reservation: Option<Reservation>,
     /// What it does.
     pub phase: ProcessPhase,
     /// Its runs and results, if it is a job.
@@ -216,10 +216,10 @@ pub struct Run {
     /// Why it should end; `None` while it should run.
     pub stopping: Option<StopReason>,
     /// Whether it outlives the lease of its node (`on_disconnect` is not `"stop"`), whatever its spec says by now.
-    pub keep: bool,
+    pub survives_disconnect: bool,
     /// Whether it waits for a dependency.
     #[serde(default, with = "added::RunGate")]
-    pub gate: GateStage,
+    pub dependency_stage: DependencyStage,
     /// How to stop it, if a new spec has changed that since its start.
     #[serde(default, with = "added::RunStop")]
     pub stop: Option<(Signal, Shutdown)>,
@@ -427,8 +427,8 @@ impl Process {
 
 impl Run {
     /// Whether it waits for a dependency. Its runner then knows nothing about it.
-    pub fn is_gated(&self) -> bool {
-        self.gate == GateStage::Waiting && self.stopping.is_none()
+    pub fn awaits_dependency(&self) -> bool {
+        self.dependency_stage == DependencyStage::Waiting && self.stopping.is_none()
     }
 }
 

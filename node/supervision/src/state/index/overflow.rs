@@ -6,8 +6,8 @@
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};
 
-use super::need::RoomNeed;
-use super::queue::{NeedQueue, Pass, Ticket};
+use super::placement_request::PlacementRequest;
+use super::queue::{Pass, RequestQueue, Ticket};
 use crate::state::cluster::Cluster;
 use crate::state::colocated::only_node;
 use crate::state::groups::stays_with;
@@ -16,7 +16,7 @@ use crate::state::subtree::{upwards, within};
 
 /// The waiting children and groups of each colocated supervisor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Colocated(OrdMap<Path, NeedQueue>);
+pub(crate) struct Colocated(OrdMap<Path, RequestQueue>);
 
 impl Colocated {
     /// Replaces the entry of a member; `None` if it does not wait.
@@ -35,41 +35,43 @@ impl Colocated {
             && let Some(by) = stays_with(cluster, path)
         {
             let is_plain = cluster.process(path).is_some() && is_to_run(cluster, path);
-            let need = if is_plain { RoomNeed::to_start(cluster, path) } else { RoomNeed::default() };
-            self.0.entry(by).or_default().set(path, Some((turn.clone(), vec![need])));
+            let request =
+                if is_plain { PlacementRequest::to_start(cluster, path) } else { PlacementRequest::default() };
+            self.0.entry(by).or_default().set(path, Some((turn.clone(), vec![request])));
         }
     }
 
     /// The overflow of a supervisor. `None` unless it runs on one node, keeps no places, and only single processes wait.
     pub fn overflow(&self, cluster: &Cluster, by: &Path) -> Option<Overflow> {
-        let queue = self.0.get(by).filter(|queue| queue.lines().all(|(need, _)| need.first().is_some()))?;
+        let queue = self.0.get(by).filter(|queue| queue.lines().all(|(request, _)| request.first().is_some()))?;
         let sessions = || cluster.nodes.values().flat_map(|node| node.sessions.values());
-        if sessions().any(|session| within(&session.kept, by).next().is_some()) {
+        if sessions().any(|session| within(&session.reserved, by).next().is_some()) {
             return None;
         }
         let node = only_node(cluster, by, by)?.clone();
         let running = sessions().flat_map(|session| within(&session.assigned, by));
         let lasting = running.filter(|path| is_to_run(cluster, path) && !has_its_last_run(cluster, path));
-        let to_move = RoomNeed::on_one_node(cluster, lasting, queue.lines().map(|(need, line)| (need, line.len())));
+        let to_move =
+            PlacementRequest::on_one_node(cluster, lasting, queue.lines().map(|(request, line)| (request, line.len())));
         Some(Overflow { queue: queue.clone(), node, to_move })
     }
 }
 
 /// The children that wait for room beside the running ones.
 pub(crate) struct Overflow {
-    queue: NeedQueue,
+    queue: RequestQueue,
     /// The node of the running children.
     node: NodeName,
     /// The least that another node needs to take all children.
-    to_move: RoomNeed,
+    to_move: PlacementRequest,
 }
 
 impl Overflow {
     /// The entry of the supervisor in the queue of the cluster.
-    pub(super) fn entry(self, by: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
+    pub(super) fn entry(self, by: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         let first = self.queue.lines().filter_map(|(_, line)| line.get_min()).min()?;
-        let needs = self.queue.lines().map(|(need, _)| need.only_on(&self.node)).chain([self.to_move]);
-        Some((Ticket { path: by.clone(), ..*first }, needs.collect()))
+        let requests = self.queue.lines().map(|(request, _)| request.only_on(&self.node)).chain([self.to_move]);
+        Some((Ticket { path: by.clone(), ..*first }, requests.collect()))
     }
 
     /// A pass over the children that fit beside the running ones. `None` if all children may be able to move instead.

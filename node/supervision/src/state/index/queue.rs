@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
-use super::need::{RoomNeed, open_nodes};
+use super::placement_request::{PlacementRequest, open_nodes};
 use crate::state::cluster::{Cluster, Node};
 use crate::state::queries::free;
 use crate::state::subtree::entries_within;
@@ -24,34 +24,35 @@ pub(crate) struct Ticket {
 
 /// Members that wait for room. A member with alternative needs stands in several lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct NeedQueue {
-    lines: OrdMap<Arc<RoomNeed>, OrdSet<Ticket>>,
-    entries: OrdMap<Path, (Ticket, Vec<Arc<RoomNeed>>)>,
+pub(crate) struct RequestQueue {
+    lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
+    entries: OrdMap<Path, (Ticket, Vec<Arc<PlacementRequest>>)>,
 }
 
-impl NeedQueue {
+impl RequestQueue {
     /// Replaces the entry of a member; `None` removes it.
-    pub(super) fn set(&mut self, path: &Path, entry: Option<(Ticket, Vec<RoomNeed>)>) {
+    pub(super) fn set(&mut self, path: &Path, entry: Option<(Ticket, Vec<PlacementRequest>)>) {
         self.remove(path);
-        let Some((turn, needs)) = entry else { return };
-        let mut shared = Vec::with_capacity(needs.len());
-        for need in needs {
-            let need = self.lines.get_key_value(&need).map_or_else(|| Arc::new(need), |(known, _)| known.clone());
-            self.lines.entry(need.clone()).or_default().insert(turn.clone());
-            shared.push(need);
+        let Some((turn, requests)) = entry else { return };
+        let mut shared = Vec::with_capacity(requests.len());
+        for request in requests {
+            let request =
+                self.lines.get_key_value(&request).map_or_else(|| Arc::new(request), |(known, _)| known.clone());
+            self.lines.entry(request.clone()).or_default().insert(turn.clone());
+            shared.push(request);
         }
         self.entries.insert(path.clone(), (turn, shared));
     }
 
     fn remove(&mut self, path: &Path) {
         // Removing from a shared map copies nodes even if the key is missing.
-        let Some((turn, needs)) = self.entries.get(path).cloned() else { return };
+        let Some((turn, requests)) = self.entries.get(path).cloned() else { return };
         self.entries.remove(path);
-        for need in needs {
-            let Some(line) = self.lines.get_mut(&need) else { continue };
+        for request in requests {
+            let Some(line) = self.lines.get_mut(&request) else { continue };
             line.remove(&turn);
             if line.is_empty() {
-                self.lines.remove(&need);
+                self.lines.remove(&request);
             }
         }
     }
@@ -64,8 +65,8 @@ impl NeedQueue {
         self.entries.is_empty()
     }
 
-    pub(super) fn lines(&self) -> impl Iterator<Item = (&RoomNeed, &OrdSet<Ticket>)> {
-        self.lines.iter().map(|(need, line)| (need.as_ref(), line))
+    pub(super) fn lines(&self) -> impl Iterator<Item = (&PlacementRequest, &OrdSet<Ticket>)> {
+        self.lines.iter().map(|(request, line)| (request.as_ref(), line))
     }
 
     /// The entries at and below `top`.
@@ -75,25 +76,33 @@ impl NeedQueue {
 
     /// Begins a pass over the entries that the queue has now.
     pub fn pass(&self, cluster: &Cluster) -> Pass {
-        let mut needs = BTreeSet::new();
+        let mut requests = BTreeSet::new();
         if let Some((least, _)) = self.lines.get_min() {
-            needs.insert(least); // The line that needs nothing sorts first, and it is met even if no node is up.
-            open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut needs));
+            requests.insert(least); // The line that needs nothing sorts first, and it is met even if no node is up.
+            open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut requests));
         }
-        let head = |need: &Arc<RoomNeed>| Some((self.lines.get(need)?.get_min()?.clone(), Some(need.clone())));
-        Pass { heads: needs.into_iter().filter_map(head).collect(), lines: self.lines.clone(), last: None, node: None }
+        let head = |request: &Arc<PlacementRequest>| {
+            Some((self.lines.get(request)?.get_min()?.clone(), Some(request.clone())))
+        };
+        Pass {
+            heads: requests.into_iter().filter_map(head).collect(),
+            lines: self.lines.clone(),
+            last: None,
+            node: None,
+        }
     }
 
     /// Finds the needs whose first piece fits `node` and has a list of labels that begins with `labels`. The search follows the
     /// labels of the node, so it never visits the needs for other labels.
-    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<RoomNeed>>) {
-        let from = self.lines.range(Arc::new(RoomNeed::least_with(labels))..);
-        let mut from = from.filter_map(|(need, _)| Some((need, need.first()?))).peekable();
+    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<PlacementRequest>>) {
+        let from = self.lines.range(Arc::new(PlacementRequest::least_with(labels))..);
+        let mut from = from.filter_map(|(request, _)| Some((request, request.first()?))).peekable();
         if from.peek().is_none_or(|(_, piece)| !piece.labels.starts_with(labels)) {
             return;
         }
         found.extend(
-            from.take_while(|(_, piece)| piece.labels == *labels && piece.slots <= free(node)).map(|(need, _)| need),
+            from.take_while(|(_, piece)| piece.labels == *labels && piece.slots <= free(node))
+                .map(|(request, _)| request),
         );
         for label in &node.labels {
             if labels.last() < Some(label) {
@@ -107,9 +116,9 @@ impl NeedQueue {
 
 /// One pass over a queue, in the order of the turns.
 pub(crate) struct Pass {
-    lines: OrdMap<Arc<RoomNeed>, OrdSet<Ticket>>,
+    lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
     /// The next turn of each line that is still open.
-    heads: BTreeSet<(Ticket, Option<Arc<RoomNeed>>)>,
+    heads: BTreeSet<(Ticket, Option<Arc<PlacementRequest>>)>,
     last: Option<Ticket>,
     /// The only node whose room counts; `None` for all nodes.
     node: Option<NodeName>,
@@ -128,15 +137,15 @@ impl Pass {
     /// The next entry whose need is met now.
     pub fn next(&mut self, cluster: &Cluster) -> Option<Path> {
         loop {
-            let (turn, need) = self.heads.pop_first()?;
-            if let Some(need) = need {
-                let narrowed = self.node.as_ref().map(|node| need.only_on(node));
-                if !narrowed.as_ref().unwrap_or(&need).is_met(cluster) {
+            let (turn, request) = self.heads.pop_first()?;
+            if let Some(request) = request {
+                let narrowed = self.node.as_ref().map(|node| request.only_on(node));
+                if !narrowed.as_ref().unwrap_or(&request).is_met(cluster) {
                     continue;
                 }
                 let next =
-                    self.lines.get(&need).and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
-                self.heads.extend(next.map(|next| (next.clone(), Some(need))));
+                    self.lines.get(&request).and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
+                self.heads.extend(next.map(|next| (next.clone(), Some(request))));
             }
             if self.last.replace(turn.clone()).as_ref() != Some(&turn) {
                 return Some(turn.path);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::probes::look;
+use crate::probes::count_visit;
 use crate::state::cluster::{Cluster, Group};
 use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};
@@ -80,7 +80,7 @@ impl WorkingState<'_> {
         let (children, runs) = (self.supervisor(path)?.children.clone(), self.session(node, id)?.assigned.clone());
         let all = || {
             within(&runs, path)
-                .inspect(|_| look())
+                .inspect(|_| count_visit())
                 .filter_map(|run| children.position(name_below(run, path)?))
                 .collect()
         };

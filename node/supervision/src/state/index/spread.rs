@@ -65,8 +65,8 @@ impl Spread {
     }
 
     fn update_destination(&mut self, path: &Path, member: &Member) {
-        let has_no_place = member.process().is_some_and(|process| process.place.is_none());
-        let node = member.run().filter(|_| has_no_place).and_then(planned_node);
+        let has_no_reservation = member.process().is_some_and(|process| process.reservation.is_none());
+        let node = member.run().filter(|_| has_no_reservation).and_then(planned_node);
         if self.destinations.get(path) == node {
             return;
         }
@@ -83,7 +83,7 @@ impl Spread {
 /// The node on which a process counts.
 fn next_node(process: &Process) -> Option<&NodeName> {
     let run = if let ProcessPhase::Assigned(run) = &process.phase { Some(run) } else { None };
-    process.place.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
+    process.reservation.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
 }
 
 /// Whether a run is being stopped does not matter here, because that does not update the counts.

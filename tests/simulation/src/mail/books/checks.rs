@@ -172,7 +172,8 @@ impl Books {
         let is_looked_at = mailbox.sweeps.is_empty() && *step.command == Command::Tick;
         for (number, entry) in &self.entries {
             let (message, letter) = (mailbox.messages.get(*number), mailbox.dead.get(number));
-            let trouble = message.and_then(|one| one.trouble.as_ref()).or(letter.map(|letter| &letter.trouble));
+            let trouble =
+                message.and_then(|one| one.failure_record.as_ref()).or(letter.map(|letter| &letter.failure_record));
             let undecided = u32::from(entry.is_undecided);
             let there = message.is_some() || letter.is_some();
             let has_reply = mailbox.replied.contains_key(number);
@@ -188,7 +189,7 @@ impl Books {
             if there && is != expected {
                 return Err(format!("who pays: {number} is {is:?}, by the books {expected:?}: {trouble:?}"));
             }
-            let is_undecided = message.and_then(|one| one.trouble.as_ref()).map_or(0, |one| one.undecided);
+            let is_undecided = message.and_then(|one| one.failure_record.as_ref()).map_or(0, |one| one.undecided);
             if is_undecided != undecided {
                 return Err(format!("{number} has {is_undecided} undecided, by the books {undecided}"));
             }
@@ -222,7 +223,7 @@ impl Books {
         }
         let count = |which: fn(&Entry) -> bool| self.entries.values().filter(|entry| which(entry)).count() as u64;
         let (done, purged) = (count(|entry| entry.place == Place::Done), count(|entry| entry.place == Place::Purged));
-        let ledger = &mailbox.ledger;
+        let ledger = &mailbox.counters;
         if (ledger.enqueued, ledger.done, ledger.purged) != (self.entries.len() as u64, done, purged) {
             return Err(format!(
                 "{ledger:?}, by the books {} in all, {done} done, {purged} purged",

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// A dependency has a gate only while runs wait for it, or while one of them tries it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartGates {
-    gates: OrdMap<Path, StartGate>,
+pub struct DependencyWaits {
+    by_dependency: OrdMap<Path, DependencyWait>,
     waiting: OrdMap<Path, (Duration, Path)>,
     /// The waiting children of each gate in their order. Derived from `waiting`.
     lines: OrdMap<Path, OrdSet<(Duration, Path)>>,
@@ -19,11 +19,11 @@ pub struct StartGates {
 
 /// Lets the children that depend on one member start one after the other.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartGate {
+pub struct DependencyWait {
     /// When the first child began to wait.
     pub since: Duration,
     /// The run that tries the dependency for all others, and when it was let through.
-    pub scout: Option<(Path, Incarnation, Duration)>,
+    pub trial_start: Option<(Path, Incarnation, Duration)>,
     /// Whether a scout has succeeded since the last crash or outage.
     pub is_proven: bool,
     /// No child starts before this time.
@@ -34,20 +34,20 @@ pub struct StartGate {
 
 /// Where a run stands with its dependencies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GateStage {
+pub enum DependencyStage {
     /// It has none.
     #[default]
-    Ungated,
+    NoDependencies,
     /// It has its node and its slots, but its runner does not know about it yet.
     Waiting,
     /// It may start, and its delay is over.
     Passed,
 }
 
-impl StartGates {
+impl DependencyWaits {
     /// The gates, by the path of the dependency.
-    pub fn gates(&self) -> &OrdMap<Path, StartGate> {
-        &self.gates
+    pub fn by_dependency(&self) -> &OrdMap<Path, DependencyWait> {
+        &self.by_dependency
     }
 
     /// For each waiting child: the end of its backoff, and its gate.
@@ -66,44 +66,46 @@ impl StartGates {
     }
 
     /// Replaces or removes a gate, and returns the former one.
-    pub(crate) fn set_gate(&mut self, at: &Path, gate: Option<StartGate>) -> Option<StartGate> {
-        let former = self.gates.remove(at);
-        if let Some(wake) = former.as_ref().and_then(|gate| gate.wake) {
+    pub(crate) fn set_wait(&mut self, at: &Path, wait: Option<DependencyWait>) -> Option<DependencyWait> {
+        let former = self.by_dependency.remove(at);
+        if let Some(wake) = former.as_ref().and_then(|wait| wait.wake) {
             self.timers.remove(&(wake, at.clone()));
         }
-        if let Some(gate) = gate {
-            self.timers.extend(gate.wake.map(|wake| (wake, at.clone())));
-            self.gates.insert(at.clone(), gate);
+        if let Some(wait) = wait {
+            self.timers.extend(wait.wake.map(|wake| (wake, at.clone())));
+            self.by_dependency.insert(at.clone(), wait);
         }
         former
     }
 
     /// The gate of a dependency, for a change that leaves its timer alone. A missing gate begins `now`.
-    pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut StartGate {
-        self.gates.entry(at.clone()).or_insert_with(|| StartGate { since: now, ..StartGate::default() })
+    pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
+        self.by_dependency
+            .entry(at.clone())
+            .or_insert_with(|| DependencyWait { since: now, ..DependencyWait::default() })
     }
 
     pub(crate) fn stop_timer(&mut self, at: &Path) {
-        self.set_gate(at, self.gates.get(at).map(|gate| StartGate { wake: None, ..gate.clone() }));
+        self.set_wait(at, self.by_dependency.get(at).map(|wait| DependencyWait { wake: None, ..wait.clone() }));
     }
 
-    pub(crate) fn join(&mut self, child: Path, not_before: Duration, gate: Path) {
-        self.lines.entry(gate.clone()).or_default().insert((not_before, child.clone()));
-        self.waiting.insert(child, (not_before, gate));
+    pub(crate) fn join(&mut self, child: Path, not_before: Duration, wait: Path) {
+        self.lines.entry(wait.clone()).or_default().insert((not_before, child.clone()));
+        self.waiting.insert(child, (not_before, wait));
     }
 
     /// Takes a child out of its line, and returns its entry.
     pub(crate) fn leave(&mut self, child: &Path) -> Option<(Duration, Path)> {
-        let (not_before, gate) = self.waiting.remove(child)?;
-        let line = self.lines.get_mut(&gate)?;
+        let (not_before, wait) = self.waiting.remove(child)?;
+        let line = self.lines.get_mut(&wait)?;
         line.remove(&(not_before, child.clone()));
         if line.is_empty() {
-            self.lines.remove(&gate);
+            self.lines.remove(&wait);
         }
-        Some((not_before, gate))
+        Some((not_before, wait))
     }
 
-    pub(crate) fn first_in_line(&self, gate: &Path) -> Option<(Duration, Path)> {
-        self.lines.get(gate)?.get_min().cloned()
+    pub(crate) fn first_in_line(&self, wait: &Path) -> Option<(Duration, Path)> {
+        self.lines.get(wait)?.get_min().cloned()
     }
 }

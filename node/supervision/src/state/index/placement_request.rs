@@ -11,7 +11,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Label, NodeAbilities};
 
 use super::Ticket;
-use crate::probes::look;
+use crate::probes::count_visit;
 use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
 use crate::state::queries::{free, has_its_last_run, is_to_run};
@@ -19,7 +19,7 @@ use crate::state::queries::{free, has_its_last_run, is_to_run};
 /// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
 /// The default needs nothing and is always met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RoomNeed(Vec<(Piece, u64)>);
+pub(super) struct PlacementRequest(Vec<(Piece, u64)>);
 
 /// Room on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,18 +35,22 @@ pub(super) struct Piece {
     abilities: NodeAbilities,
 }
 
-impl RoomNeed {
+impl PlacementRequest {
     /// What the next run of a process needs, or the next generation of a group that is not colocated.
     pub fn to_start(cluster: &Cluster, path: &Path) -> Self {
         if let Some(process) = cluster.process(path) {
-            return if process.place.is_some() { Self::default() } else { Piece::of(cluster, [path], None).into() };
+            return if process.reservation.is_some() {
+                Self::default()
+            } else {
+                Piece::of(cluster, [path], None).into()
+            };
         }
         Self::of_all(cluster, &processes_to_start(cluster, path))
     }
 
     /// What these processes need if all of them must find a place at once.
     pub fn of_all(cluster: &Cluster, starting: &[Path]) -> Self {
-        if any_has_place(cluster, starting) {
+        if any_has_reservation(cluster, starting) {
             return Self::default();
         }
         if let [only] = starting {
@@ -95,7 +99,7 @@ impl RoomNeed {
 
     fn together(cluster: &Cluster, by: &Path, beside: impl Fn(&NodeName, &[Path]) -> BTreeSet<Piece>) -> Vec<Self> {
         let mut all = cluster.walk(by);
-        if any_has_place(cluster, &all) {
+        if any_has_reservation(cluster, &all) {
             return vec![Self::default()];
         }
         let nodes: BTreeSet<&NodeName> = all.iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
@@ -111,8 +115,8 @@ impl RoomNeed {
         others: impl Iterator<Item = (&'a Self, usize)>,
     ) -> Self {
         let mut all = Piece::of(cluster, paths, None);
-        for (need, times) in others {
-            for (piece, count) in &need.0 {
+        for (request, times) in others {
+            for (piece, count) in &request.0 {
                 all.labels.extend(piece.labels.iter().cloned());
                 all.feature = all.feature.max(piece.feature);
                 all.abilities = all.abilities.union(piece.abilities);
@@ -142,7 +146,7 @@ impl RoomNeed {
 
     /// Whether the nodes have room for each kind of piece, and enough slots for all pieces together.
     pub fn is_met(&self, cluster: &Cluster) -> bool {
-        look();
+        count_visit();
         let has_enough = |(piece, count): &(Piece, u64)| {
             open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)).sum::<u64>() >= *count
         };
@@ -153,7 +157,7 @@ impl RoomNeed {
     }
 }
 
-impl From<Piece> for RoomNeed {
+impl From<Piece> for PlacementRequest {
     fn from(piece: Piece) -> Self {
         Self(vec![(piece, 1)])
     }
@@ -191,6 +195,6 @@ pub(crate) fn open_nodes(cluster: &Cluster) -> impl Iterator<Item = (&NodeName, 
         .filter(|(_, node)| node.current.is_some() && !node.drained)
 }
 
-fn any_has_place(cluster: &Cluster, paths: &[Path]) -> bool {
-    paths.iter().any(|path| cluster.process(path).is_some_and(|process| process.place.is_some()))
+fn any_has_reservation(cluster: &Cluster, paths: &[Path]) -> bool {
+    paths.iter().any(|path| cluster.process(path).is_some_and(|process| process.reservation.is_some()))
 }
