@@ -50,7 +50,7 @@ impl Cgroups {
         let lacks =
             (!missing.is_empty()).then(|| format!("its cgroup has no controller for {missing}: delegate all of them"));
         let cgroup_problem = runs.clone().err().or(lacks);
-        let runc = crate::container::find_runc();
+        let runc = crate::runc::find_runc();
         let images = runc.is_ok();
         tracing::info!(
             images,

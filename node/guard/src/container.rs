@@ -25,13 +25,13 @@ use pando_protocol::spec::{ResourceLimits, RunAs};
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{CapabilitySet, capabilities};
+use rustix::process::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 use self::accounts::Account;
 use crate::cgroups::RunCgroup;
 use crate::marks::limit_of;
+use crate::runc::find_runc;
 use crate::{MARK_VARIABLE, ownership, sys};
 
 /// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on it.
@@ -104,17 +104,6 @@ impl ContainerPlan {
 /// the run has ended.
 pub fn changes_folder(run: u64) -> String {
     format!(".runs/{run}-container")
-}
-
-/// The path of runc, if this process can run containers. The error says what is missing.
-pub fn find_runc() -> Result<PathBuf, &'static str> {
-    let may_mount = capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
-    if !geteuid().is_root() || !may_mount {
-        return Err("the node does not run as root with CAP_SYS_ADMIN");
-    }
-    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-    let found = folders.iter().map(|folder| Path::new(folder).join("runc")).find(|path| path.is_file());
-    found.ok_or("runc is not installed in /usr or /usr/local: install it, and restart the node")
 }
 
 /// Replaces this process with runc, or reports the failure and exits. `arguments` are those after `container`.

@@ -46,6 +46,7 @@ pub mod procfs;
 mod reaper;
 mod remedy;
 mod rules;
+mod runc;
 pub mod sentinel;
 pub mod socket;
 mod sweep;

@@ -1,7 +1,6 @@
 //! The only way to change replicated state.
 
 mod access;
-mod follow_ups;
 mod timers;
 mod wakeups;
 

@@ -14,6 +14,7 @@
 //!   apply, report      commands and timers; what people see
 //!   backup             a state without its nodes, and its way into another cluster
 //!   parts, upgrade     the pieces of a snapshot; the switch to newer rules
+//!   follow_ups         the work that follows from a change
 //!   nodes              sessions, losses, shutdowns, drains and moves
 //!   endings            the cause of an exit, and what the restart type says
 //!   tree               specs, supervisors, strategies, escalation, updates and turns
@@ -36,6 +37,7 @@ pub mod backup;
 pub mod check;
 pub mod command;
 pub mod endings;
+mod follow_ups;
 pub mod mail;
 pub mod nodes;
 pub mod parts;

@@ -1,4 +1,4 @@
-//! The follow-up work of one command. Rules add to the agenda, and `apply/follow_ups.rs` works it off.
+//! The follow-up work of one command. Rules add to the agenda, and `follow_ups.rs` works it off.
 //!
 //! A rule can change a member, a node or a mailbox only through an accessor of [`Transition`] or `Mail`. From version 8 on, these
 //! accessors add all work that can follow from such a change. So a new rule for a command or a timer adds nothing itself.
