@@ -5,12 +5,13 @@ use pando_protocol::spec::NodeAbilities;
 use crate::state::cluster::Node;
 
 impl Node {
-    /// Whether it has all of these abilities.
+    /// Whether the node has all of these abilities.
     pub fn can_enforce(&self, needed: NodeAbilities) -> bool {
         self.abilities().union(needed) == self.abilities()
     }
 
-    /// What the node lacks, as the rest of a sentence that begins with its name.
+    /// Describes the first needed ability that the node lacks. The text continues a sentence that begins with the
+    /// node's name.
     pub(crate) fn cannot_enforce(&self, needed: NodeAbilities) -> Option<String> {
         let own = self.abilities();
         let mut keys = needed.cgroup_keys();

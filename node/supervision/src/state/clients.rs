@@ -1,4 +1,4 @@
-//! The replies that clients got, so that a retry gets the same reply and changes nothing.
+//! Stores the replies to clients, so that a retried request gets the same reply and is not applied twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,36 +12,37 @@ use pando_protocol::rejection::Rejection;
 use crate::command::Outcome;
 use crate::state::cluster::{ClientRecord, Cluster};
 
-/// Replies kept of one client.
+/// The maximum number of stored replies per client. Beyond it, the oldest reply is dropped.
 pub const REPLIES_KEPT: usize = 1_024;
 
-/// Bytes of replies kept of one client, beside the newest: enough for seven requests whose every message was known.
+/// The maximum size of one client's stored replies. The newest reply always stays. The size is enough for the replies
+/// to seven batches that consist only of duplicate messages.
 pub const REPLY_BYTES_KEPT: u64 = 1 << 20;
 
-/// Bytes of replies kept of all clients together. Beyond it all replies to those that were heard of longest ago are forgotten.
+/// The maximum size of the stored replies of all clients. Beyond it, the least recently seen clients lose all replies.
 pub const ALL_REPLY_BYTES_KEPT: u64 = 64 << 20;
 
-/// What a reply takes in memory beyond its own bytes.
+/// The memory that a stored reply takes in addition to its encoded size.
 const REPLY_OVERHEAD: u64 = 128;
 
-/// Clients whose replies are kept.
+/// The maximum number of clients with a record. Beyond it, the least recently seen client is forgotten.
 pub const CLIENTS_KEPT: usize = 10_000;
 
-/// Cluster time after which a client that is not heard is forgotten.
+/// A client is forgotten after this much cluster time without a request.
 pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// The reply to a request that was applied before; `None` if the request is new.
 pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
     let too_late = Err(Rejection::TooLateToTell);
-    // A client begins at 1, so an unknown client with a higher number has been forgotten.
+    // A client numbers its requests from 1, so an unknown client with a higher number has been forgotten.
     let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
     let reply = record.replies.get(sequence).map(|reply| reply.as_ref().clone());
     reply.or((sequence < record.forgotten_below).then_some(too_late))
 }
 
-/// Keeps a reply, and forgets those below the sequence `lowest` and those beyond the limits.
+/// Stores a reply. Drops the client's replies below the sequence number `lowest`, and old replies beyond the limits.
 pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
-    // To the second: a client that makes thousands of changes moves once in the sets that go by this.
+    // Round down to seconds, so that a busy client moves in the sorted sets at most once a second.
     let last_seen = Duration::from_secs(cluster.head.now.as_secs());
     let is_full = cluster.clients.len() >= CLIENTS_KEPT;
     if is_full
@@ -52,7 +53,7 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
     }
     change_client(cluster, client, |record| {
         record.last_seen = last_seen;
-        // A client never waits for a sequence above its newest one, whatever it claims.
+        // Cap `lowest` at this request's sequence number, because the client still waits for this reply.
         record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
         while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
             record.forget_oldest_reply();
@@ -70,8 +71,8 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
     forget_replies_beyond(cluster, ALL_REPLY_BYTES_KEPT);
 }
 
-/// Those of the clients that were heard of longest ago. The clients stay known: whoever asks again is told that it is too late,
-/// where a change would be made twice otherwise.
+/// Drops the replies of the least recently seen clients until at most `bytes` are stored. The clients keep their
+/// records, so a retry is refused as too late instead of being applied twice.
 fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
     while cluster.head.reply_bytes > bytes {
         let Some((_, client)) = cluster.answered.get_min().copied() else { return };
@@ -83,8 +84,8 @@ fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
     }
 }
 
-/// Changes what is known of a client, which may be nothing yet. The sorted sets follow only where it moves in them: a client that
-/// was heard in this second already stays where it is.
+/// Changes the record of a client, and creates it if necessary. The sorted sets are updated only if the client's
+/// entries in them change.
 fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
     let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
     let entry = clients.entry(client);
@@ -95,7 +96,7 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     change(record);
     let after = (record.last_seen, !record.replies.is_empty());
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
-    // One that is new has no replies before, and one after.
+    // A new client goes from no replies to one reply, so it always passes this test.
     if before != after {
         // Usually every client has replies. Both sets are then equal, and one change serves both.
         let are_equal = after.1 && answered.len() == client_ages.len();
@@ -121,7 +122,7 @@ pub(crate) fn forget_silent_clients(cluster: &mut Cluster) {
     }
 }
 
-/// A client that has been silent for so long that it is to be forgotten.
+/// A client that has sent no request for [`CLIENT_FORGOTTEN_AFTER`].
 pub(crate) fn silent_client(cluster: &Cluster) -> Option<ClientId> {
     let (last_seen, client) = cluster.client_ages.get_min()?;
     (cluster.head.now.saturating_sub(*last_seen) >= CLIENT_FORGOTTEN_AFTER).then_some(*client)
@@ -138,17 +139,17 @@ fn take_client(cluster: &mut Cluster, client: ClientId) -> Option<Arc<ClientReco
 impl ClientRecord {
     fn forget_oldest_reply(&mut self) {
         let forgotten = self.replies.remove_first();
-        // Most clients have one, which needs not be weighed again.
+        // Most clients have only one reply. The size is then zero, and the reply need not be measured again.
         self.bytes = if self.replies.is_empty() { 0 } else { self.bytes - forgotten.map_or(0, |reply| weight(&reply)) };
     }
 
-    /// What its replies take of [`ALL_REPLY_BYTES_KEPT`].
+    /// The bytes that this client's replies count against [`ALL_REPLY_BYTES_KEPT`].
     pub fn weight(&self) -> u64 {
         self.bytes + self.replies.len() as u64 * REPLY_OVERHEAD
     }
 }
 
-/// What a reply takes in a snapshot, where all that one client was answered stands in one part.
+/// The encoded size of a reply in a snapshot, which stores all replies to one client in one part.
 pub fn weight(outcome: &Outcome) -> u64 {
     codec::encoded_length(outcome).map_or(SECTION_LIMIT, |bytes| bytes.min(SECTION_LIMIT)) as u64
 }

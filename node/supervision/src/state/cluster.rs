@@ -1,7 +1,7 @@
-//! The replicated state: what there is. How it changes stands in the other files, by subject.
+//! The data types of the replicated state. The rules that change it are in the other modules.
 //!
-//! Every map is persistent and its values are shared, so that a clone costs a few pointers: publishing and snapshotting do
-//! not grow with the state.
+//! Every map is persistent and shares its values, so a clone costs a few pointers. Taking a copy for readers or for a
+//! snapshot therefore costs the same for a state of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub use plan::{Destination, FileArrival, RunPlan, Wish};
 pub struct Cluster {
     /// Counters and clocks.
     pub head: Head,
-    /// The trees, as they were applied.
+    /// The current spec of each tree.
     pub trees: OrdMap<TreeName, Arc<TreeSpec>>,
     /// The last specs of each tree, the oldest first.
     pub spec_history: OrdMap<TreeName, Vec<KeptSpec>>,
@@ -62,21 +62,21 @@ pub struct Cluster {
     pub rollouts: Rollouts,
     /// The runs that wait for a dependency.
     pub dependency_waits: DependencyWaits,
-    /// The values of spawned children.
+    /// The parameter values of the children that were spawned from templates.
     pub spawned: SpawnedValues,
-    /// When tasks count as abandoned.
+    /// The deadlines after which tasks count as abandoned.
     pub tasks: TaskDeadlines,
-    /// Every supervisor and child, those that are being removed included.
+    /// Every supervisor and child, including those that are being removed.
     pub members: OrdMap<Path, Arc<Member>>,
     /// Every node that ever had a session.
     pub nodes: OrdMap<NodeName, Arc<Node>>,
     /// The children and groups that wait for a node.
     pub placement: PlacementQueue,
-    /// When something happens by itself: a delay ends, a job times out, or an unreachable run counts as ended.
+    /// The timers of members. One fires if a delay ends, a job times out, or an unreachable run counts as ended.
     pub timers: OrdSet<(Duration, Path)>,
     /// The mailboxes of workers and pools, and closed ones with dead letters.
     pub mail: OrdMap<Path, Arc<Mailbox>>,
-    /// When something of a mailbox is due: each has at most one.
+    /// The timers of mailboxes. Each mailbox has at most one.
     pub mail_timers: OrdSet<(Duration, Path)>,
     /// The cron schedules, and when scheduled messages are due.
     pub timetable: Timetable,
@@ -84,16 +84,16 @@ pub struct Cluster {
     pub events: EventLog,
     /// The tokens of the HTTP API, including expired ones.
     pub tokens: OrdMap<TokenHash, Arc<TokenRow>>,
-    /// What clients were answered, so that a retry is answered the same.
+    /// The stored replies of each client, so that a retried request gets the same reply.
     pub clients: OrdMap<ClientId, Arc<ClientRecord>>,
-    /// The clients by when they were last heard.
+    /// All clients, ordered by the time of their last request.
     pub client_ages: OrdSet<(Duration, ClientId)>,
-    /// Those of whom replies are kept, in the same order.
+    /// The clients that have stored replies, ordered by the time of their last request.
     pub answered: OrdSet<(Duration, ClientId)>,
     /// A backup that is being restored.
     #[serde(skip)]
     pub restore: Option<Arc<UnfinishedRestore>>,
-    /// The sessions whose runs have not all been visited yet.
+    /// The sessions that are ending or shutting down, and whose runs need further steps.
     pub teardowns: Vec<SessionTeardown>,
     #[serde(skip)]
     pub(crate) index: Index,
@@ -102,25 +102,26 @@ pub struct Cluster {
 /// Counters and clocks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Cluster time of the newest stamp.
+    /// The cluster time of the newest applied command.
     pub now: Duration,
-    /// The version of the rules that the log asked for.
+    /// The version of the rules that the cluster follows. Only a command in the log raises it.
     pub rules: u32,
-    /// The next incarnation.
+    /// The number that the next run gets.
     pub next_incarnation: u64,
-    /// The next session.
+    /// The number that the next session gets.
     pub next_session: u64,
-    /// The next event.
+    /// The number that the next event gets.
     pub next_event: u64,
-    /// The next place in the queue of children that wait.
+    /// The position that the next entry of the placement queue gets.
     pub next_order: u64,
-    /// Before this time no further start after a mass failover is let through.
+    /// The time of the last start that the start rate limit has scheduled after a node loss. Further limited starts
+    /// follow it.
     pub rate_limited_until: Duration,
-    /// What all mailboxes together count against the bound of bytes of the cluster.
+    /// The bytes in all mailboxes, which count against the cluster's limit.
     pub mail_bytes: u64,
-    /// What the ids weigh that all mailboxes know of messages that are done or purged.
+    /// The memory that all mailboxes use to remember the ids of done or purged messages.
     pub id_bytes: u64,
-    /// What all replies to clients weigh that are kept.
+    /// The memory that all stored replies to clients use.
     pub reply_bytes: u64,
     /// Mailboxes have reserved the message numbers up to this one.
     #[serde(default, with = "added::MessageNumbers")]
@@ -128,12 +129,12 @@ pub struct Head {
     /// The last node losses, and the children that are suspected of causing losses.
     #[serde(default, with = "added::WatchedLosses")]
     pub loss_watch: Arc<LossWatch>,
-    /// Who leads and who votes, as it was told last.
+    /// The leader and the voters, as last reported in the log.
     pub leadership: Arc<ReportedLeadership>,
     /// The id of the cluster. It never changes, and a backup does not contain it.
     #[serde(default, with = "added::StateClusterId")]
     pub cluster_id: Option<pando_protocol::ids::ClusterId>,
-    /// The certificates of each name are refused if they were made until this wall-clock time.
+    /// The revoked names. A certificate is refused if it was issued for that name at or before this wall-clock time.
     #[serde(default, with = "added::Revocations")]
     pub revoked: OrdMap<NodeName, u64>,
 }
@@ -160,31 +161,33 @@ impl Default for Head {
     }
 }
 
-/// A node that had a session.
+/// A node that has or once had a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Where it answers.
+    /// The network address of the node.
     pub address: String,
-    /// Voter or agent.
+    /// Whether the node is a voter or an agent.
     pub role: NodeRole,
-    /// Its labels.
+    /// The labels that placement matches against the requirements of children.
     pub labels: BTreeSet<Label>,
-    /// Its capacity.
+    /// The capacity of the node, in slots.
     pub slots: u32,
-    /// The node process of its newest session.
+    /// The id of the node process that opened the newest session.
     pub pid: u32,
-    /// The session under which it is given work; `None` while it is down.
+    /// The session that gets new runs. It is `None` while the node is down.
     pub current: Option<SessionId>,
     /// Every session that is not known to be over: the current one, and older ones whose processes may still run.
     pub sessions: BTreeMap<SessionId, Session>,
-    /// An operator drains it: it gets no work, and what runs there moves. Outlives its sessions.
+    /// Whether an operator has drained the node. It then gets no new runs, and its runs move away. This outlasts its
+    /// sessions.
     pub drained: bool,
-    /// How often it was lost.
+    /// The number of times that the node was lost.
     pub losses: u64,
-    /// The version of the rules that its program knows; 0 if its newest session has not said so.
+    /// The newest version of the rules that the node's program knows. It is 0 if the newest session has not reported
+    /// one.
     #[serde(default, with = "added::NodeRules")]
     pub rules: u32,
-    /// The limits that it can enforce; `None` if its newest session has not said so.
+    /// The limits that the node can enforce. It is `None` if the newest session has not reported them.
     #[serde(default, with = "added::NodeEnforces")]
     pub enforces: Option<Arc<Enforcement>>,
 }
@@ -192,44 +195,45 @@ pub struct Node {
 /// The time during which a node may run children under one lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// The nonce of the request that it answered.
+    /// The nonce of the request for which this session was granted.
     pub nonce: u64,
-    /// When it was granted.
+    /// The cluster time at which the session was granted.
     pub since: Duration,
     /// The number of the last observation that was applied.
     pub observed: u64,
-    /// The node said that it goes.
+    /// Whether the node has announced that it shuts down.
     pub leaving: bool,
-    /// What is assigned under it.
+    /// The children that have a run under this session.
     pub assigned: OrdSet<Path>,
-    /// For whom room is kept under it.
+    /// The children that have a reservation under this session.
     pub reserved: OrdSet<Path>,
-    /// The slots that both take.
+    /// The slots that the runs and the reservations take together.
     pub used: u32,
-    /// The number of the last change to what should run here.
+    /// A counter that rises with each change to the desired runs of this session.
     pub revision: u64,
-    /// Its lease ended without a word, and only runs that are kept are left of it: *unreachable*. No beat of it is answered any
-    /// more; a later session of the same node process takes over what still runs.
+    /// Whether the lease has expired or the session is being torn down. The remaining runs are *unreachable*. The
+    /// leader no longer answers the session's beats. A later session of the same node process adopts the runs that
+    /// survived.
     pub silent: bool,
-    /// When it became silent, its lease had not been renewed for at least this long.
+    /// The minimum time for which the lease had not been renewed when the session became silent.
     #[serde(default, with = "added::SessionSilence")]
     pub silent_for: Duration,
-    /// The messages that its workers hold, by the number of the hand.
+    /// The messages that the workers of this session hold, by delivery number.
     pub deliveries: OrdMap<u64, Delivery>,
-    /// The newest hand.
+    /// The number of the newest delivery.
     pub last_delivery: u64,
 }
 
-/// What a client was answered.
+/// The stored replies to one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRecord {
-    /// When it was last heard, to the second.
+    /// The cluster time of the client's last request, rounded down to seconds.
     pub last_seen: Duration,
-    /// Every sequence below this one is forgotten.
+    /// The replies to all requests below this sequence number have been dropped.
     pub forgotten_below: u64,
-    /// The replies, by sequence.
+    /// The replies, by the sequence number of their request.
     pub replies: ClientReplies,
-    /// What they weigh, in bytes.
+    /// The encoded size of the replies.
     pub bytes: u64,
 }
 
@@ -248,12 +252,12 @@ impl Session {
 }
 
 impl Node {
-    /// Whether it is silent, and what is kept there may run on.
+    /// Whether the node is down, but may still have runs that survive a disconnect.
     pub fn is_unreachable(&self) -> bool {
         self.current.is_none() && self.sessions.values().any(|session| session.silent)
     }
 
-    /// How many of its sessions may hold a lease that runs: all but those of which only what is kept is left.
+    /// The number of the node's sessions whose lease may still be valid. Silent sessions do not count.
     pub fn leases(&self) -> usize {
         self.sessions.values().filter(|session| !session.silent).count()
     }
@@ -266,7 +270,7 @@ impl Cluster {
         self.members.get(path).map(Arc::as_ref)
     }
 
-    /// The supervisor at `path`, where there is one.
+    /// The member at `path`, if it is a supervisor.
     pub fn supervisor(&self, path: &Path) -> Option<&Supervisor> {
         match &self.member(path)?.body {
             Body::Supervisor(supervisor) => Some(supervisor),
@@ -285,7 +289,7 @@ impl Cluster {
             .filter_map(|(at, member)| if let Body::Supervisor(one) = &member.body { Some((at, one)) } else { None })
     }
 
-    /// The process at `path`, where there is one.
+    /// The member at `path`, if it is a process.
     pub fn process(&self, path: &Path) -> Option<&Process> {
         match &self.member(path)?.body {
             Body::Process(process) => Some(process),
@@ -293,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// What waits for places at `path`: a process, or the next generation of a group.
+    /// The placement queue entry of the process or group at `path`, if it waits to be placed.
     pub fn pending_at(&self, path: &Path) -> Option<&Pending> {
         match &self.member(path)?.body {
             Body::Process(Process { phase: ProcessPhase::Pending(pending), .. }) => Some(pending),
@@ -305,7 +309,7 @@ impl Cluster {
         }
     }
 
-    /// The run at `path`, where one counts as running.
+    /// The current run of the process at `path`, if it has one.
     pub fn run(&self, path: &Path) -> Option<&Run> {
         match &self.process(path)?.phase {
             ProcessPhase::Assigned(run) => Some(run),
@@ -313,12 +317,12 @@ impl Cluster {
         }
     }
 
-    /// The session of `node`, where it is not known to be over.
+    /// The session of `node` with this id, unless it is known to be over.
     pub fn session(&self, node: &NodeName, session: SessionId) -> Option<&Session> {
         self.nodes.get(node)?.sessions.get(&session)
     }
 
-    /// Whether nobody knows if a run still runs: its node is silent, and it is kept.
+    /// Whether the session of a run is silent, so that the cluster cannot know if the run is still alive.
     pub fn is_unreachable(&self, run: &Run) -> bool {
         self.session(&run.node, run.session).is_some_and(|session| session.silent)
     }

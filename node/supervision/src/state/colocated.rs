@@ -1,7 +1,8 @@
-//! Where the children of a colocated supervisor are.
+//! Finds the nodes on which the children of a colocated supervisor run or have reservations.
 //!
-//! Placing a thousand of them must not count the same siblings a thousand times, so one command caches the count. A
-//! process that changes is counted again, and a supervisor or node that changes clears the cache. The cache is no state.
+//! Placing a thousand children must not visit the same siblings a thousand times, so the result is cached for one
+//! command. A change to a process updates its entry, and a change to a supervisor or node clears the cache. The cache
+//! is not replicated.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use crate::state::groups::colocated_by;
 use crate::state::queries::{has_its_last_run, is_drained, is_to_run, returns};
 use crate::state::subtree::within;
 
-/// The state, and what was counted of it where that is known.
+/// The state, together with the cache of colocated children if the caller has one.
 #[derive(Clone, Copy)]
 pub struct CachedView<'a> {
     pub(crate) cluster: &'a Cluster,
@@ -27,7 +28,7 @@ impl<'a> From<&'a Cluster> for CachedView<'a> {
 }
 
 impl CachedView<'_> {
-    /// Asks how those stand that a supervisor keeps together.
+    /// Calls `ask` with the locations of all processes below the colocated supervisor `by`.
     pub(crate) fn together<T>(self, by: &Path, ask: impl FnOnce(&Together) -> T) -> T {
         let Some(counted) = self.counted else { return ask(&Together::of(self.cluster, by)) };
         let mut known = counted.0.borrow_mut();
@@ -36,20 +37,20 @@ impl CachedView<'_> {
     }
 }
 
-/// What was counted in a change.
+/// The locations of colocated processes, cached for one transition.
 #[derive(Default)]
 pub(crate) struct ColocationCache(RefCell<CachedCounts>);
 
 #[derive(Default)]
 struct CachedCounts {
-    /// By the supervisor that asks for it.
+    /// The cached locations, by colocated supervisor.
     together: BTreeMap<Path, Together>,
-    /// Processes that changed since.
+    /// The processes whose cached locations are out of date.
     changed: BTreeSet<Path>,
 }
 
 impl ColocationCache {
-    /// A process changed.
+    /// Marks the cached location of a process as out of date.
     pub fn note(&mut self, process: &Path) {
         let known = self.0.get_mut();
         if !known.together.is_empty() {
@@ -57,7 +58,7 @@ impl ColocationCache {
         }
     }
 
-    /// So much changed that all is to be counted again.
+    /// Drops all cached locations.
     pub fn clear(&mut self) {
         let known = self.0.get_mut();
         if !known.together.is_empty() {
@@ -65,7 +66,7 @@ impl ColocationCache {
         }
     }
 
-    /// Whether all that was counted is what would be counted now.
+    /// Whether all cached locations match the state.
     pub fn is_true(&mut self, cluster: &Cluster) -> bool {
         let known = self.0.get_mut();
         known.catch_up(cluster);
@@ -83,11 +84,11 @@ impl CachedCounts {
     }
 }
 
-/// The anchor in the usual case that one node has all runs and places below `by`. It is found without a look at each member.
-/// `None` says nothing: the caller has to count.
+/// The node that has all runs and reservations below `by`, in the usual case that there is one. This does not visit
+/// every member. If the result is `None`, the caller has to use [`Together`].
 pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
     let mut found = None;
-    // A drained node is never an anchor.
+    // Colocated children never join others on a drained node.
     for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {
         for session in node.sessions.values() {
             let mut placed =
@@ -102,27 +103,27 @@ pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> O
     found
 }
 
-/// How all processes stand below a supervisor that keeps them together.
+/// The locations of all processes below a colocated supervisor.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Together {
-    /// In tree order.
+    /// The processes in tree order.
     pub processes: Vec<(Path, Whereabouts)>,
-    /// Where each stands there.
+    /// The position of each process in `processes`.
     pub at: BTreeMap<Path, usize>,
-    /// Those that run where they can stay.
+    /// The positions of the processes that run on a node where they can stay.
     pub running: BTreeSet<usize>,
-    /// Those that have places.
+    /// The positions of the other processes that have a reservation on a node that is not drained.
     pub kept: BTreeSet<usize>,
 }
 
-/// How a process stands, for the others that stay together with it.
+/// The location of a process, as it matters for placing the processes that are colocated with it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Whereabouts {
-    /// Where it is, or has a place: a node that is not drained.
+    /// The node on which the process runs or has a reservation, unless that node is drained.
     pub anchor: Option<Anchor>,
-    /// The drained nodes that it runs on, or goes back to.
+    /// The drained nodes on which the process still runs or has a reservation.
     pub left_on: BTreeSet<NodeName>,
-    /// It is to run and does not yet, or has to leave a drained node and starts again.
+    /// Whether the process still needs a node: it should run and does not yet, or it has to leave a drained node.
     pub is_to_come: bool,
 }
 
@@ -143,7 +144,7 @@ impl Together {
         together
     }
 
-    /// Looks at a process again.
+    /// Updates the location of one process.
     pub fn recount(&mut self, cluster: &Cluster, path: &Path) {
         let Some(&at) = self.at.get(path) else { return };
         let whereabouts = whereabouts(cluster, path, true);
@@ -155,7 +156,8 @@ impl Together {
     }
 }
 
-/// How a process stands for the others; or, where it asks itself where it could go, without its own place.
+/// The location of a process. `is_other` is false if this process is the one being placed. Its own reservation and its
+/// run on a drained node are then ignored.
 pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whereabouts {
     let Some(process) = cluster.process(path) else { return Whereabouts::default() };
     let place = process.reservation.as_ref().map(|place| &place.node).filter(|_| is_other);
@@ -166,7 +168,7 @@ pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whe
     let staying = cluster.run(path).filter(|run| is_other && returns(run.stopping)).map(|run| &run.node);
     let left_on =
         drained_reservation.into_iter().chain(staying.filter(|node| is_drained(cluster, node))).cloned().collect();
-    // One that has its place elsewhere already is to leave.
+    // A run whose process has a reservation on another node is about to leave.
     let is_staying = |run: &Run| place.is_none_or(|place| *place == run.node);
     let anchor = match &process.phase {
         ProcessPhase::Assigned(run) if returns(run.stopping) && !is_drained(cluster, &run.node) && is_staying(run) => {

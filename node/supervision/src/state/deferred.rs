@@ -6,16 +6,16 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use serde::{Deserialize, Serialize};
 
-/// A session that ends or shuts down. Each step visits some of its runs.
+/// The progress of a session that ends or shuts down. Each step handles some of its runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionTeardown {
-    /// The node.
+    /// The node of the session.
     pub node: NodeName,
-    /// The session.
+    /// The id of the session.
     pub session: SessionId,
     /// What happens to the runs.
     pub kind: TeardownKind,
-    /// The last run that was visited.
+    /// The path of the last run that was handled. The next step continues after it.
     pub after: Option<Path>,
 }
 
@@ -28,21 +28,22 @@ pub enum TeardownKind {
     LeaseExpired,
     /// All runs are lost, for this reason.
     Lost(String),
-    /// The node stopped all runs while no majority could hear it.
+    /// The node has stopped all its runs while it could not reach a majority of the voters.
     Stopped,
     /// The node never used the session.
     NeverBegan,
 }
 
-/// Large groups that just failed to find room. A try visits all members, so not every event may cause one.
+/// The placement retry delay of large groups that have just failed to find free slots. A try visits all members, so it
+/// is too expensive to repeat after every event.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRetry {
-    /// When they may try again.
+    /// The cluster time at which the groups may try again.
     pub until: Duration,
     /// The groups and colocated supervisors that wait to start.
     pub waiting: OrdSet<Path>,
     /// Whether moves off drained nodes wait too.
     pub drains: bool,
-    /// Whether a try was skipped, and has to be made when the cooldown ends.
+    /// Whether a try was skipped, and has to be made when the delay ends.
     pub skipped: bool,
 }

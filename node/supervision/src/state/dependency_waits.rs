@@ -6,56 +6,57 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{Incarnation, Path};
 use serde::{Deserialize, Serialize};
 
-/// A dependency has a gate only while runs wait for it, or while one of them tries it.
+/// All dependency waits. A dependency has one only while runs wait for it, or while a trial start tests it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DependencyWaits {
     by_dependency: OrdMap<Path, DependencyWait>,
     waiting: OrdMap<Path, (Duration, Path)>,
-    /// The waiting children of each gate in their order. Derived from `waiting`.
+    /// The queue of waiting children for each dependency. Derived from `waiting`.
     lines: OrdMap<Path, OrdSet<(Duration, Path)>>,
-    /// Derived from `gates`.
+    /// Derived from `by_dependency`.
     timers: OrdSet<(Duration, Path)>,
 }
 
-/// Lets the children that depend on one member start one after the other.
+/// The wait for one dependency. It lets the children that depend on that member start one after the other.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DependencyWait {
     /// When the first child began to wait.
     pub since: Duration,
-    /// The run that tries the dependency for all others, and when it was let through.
+    /// The trial start: the run that tests the dependency before the others start, and the time at which it was
+    /// released.
     pub trial_start: Option<(Path, Incarnation, Duration)>,
-    /// Whether a scout has succeeded since the last crash or outage.
+    /// Whether a trial start has succeeded since the last crash or outage.
     pub is_proven: bool,
     /// No child starts before this time.
     pub opens: Duration,
-    /// When the gate has to be looked at again.
+    /// The cluster time at which the rules must check this wait again.
     pub wake: Option<Duration>,
 }
 
-/// Where a run stands with its dependencies.
+/// Whether a run waits for its dependencies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DependencyStage {
-    /// It has none.
+    /// The run has no dependencies.
     #[default]
     NoDependencies,
-    /// It has its node and its slots, but its runner does not know about it yet.
+    /// The run has its node and its slots, but its runner does not know about it yet.
     Waiting,
-    /// It may start, and its delay is over.
+    /// The run may start, and its delay is over.
     Passed,
 }
 
 impl DependencyWaits {
-    /// The gates, by the path of the dependency.
+    /// The waits, by the path of the dependency.
     pub fn by_dependency(&self) -> &OrdMap<Path, DependencyWait> {
         &self.by_dependency
     }
 
-    /// For each waiting child: the end of its backoff, and its gate.
+    /// For each waiting child: the end of its backoff, and the dependency that it waits for.
     pub fn waiting(&self) -> &OrdMap<Path, (Duration, Path)> {
         &self.waiting
     }
 
-    /// The waiting children of each gate in their order.
+    /// The queue of waiting children for each dependency.
     pub(crate) fn lines(&self) -> &OrdMap<Path, OrdSet<(Duration, Path)>> {
         &self.lines
     }
@@ -65,7 +66,7 @@ impl DependencyWaits {
         &self.timers
     }
 
-    /// Replaces or removes a gate, and returns the former one.
+    /// Replaces or removes the wait for a dependency, and returns the former one.
     pub(crate) fn set_wait(&mut self, at: &Path, wait: Option<DependencyWait>) -> Option<DependencyWait> {
         let former = self.by_dependency.remove(at);
         if let Some(wake) = former.as_ref().and_then(|wait| wait.wake) {
@@ -78,7 +79,7 @@ impl DependencyWaits {
         former
     }
 
-    /// The gate of a dependency, for a change that leaves its timer alone. A missing gate begins `now`.
+    /// The wait for a dependency, for a change that leaves its timer alone. A missing wait is created and begins `now`.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
         self.by_dependency
             .entry(at.clone())
@@ -94,7 +95,7 @@ impl DependencyWaits {
         self.waiting.insert(child, (not_before, wait));
     }
 
-    /// Takes a child out of its line, and returns its entry.
+    /// Removes a child from its queue. Returns the end of its backoff and the dependency that it waited for.
     pub(crate) fn leave(&mut self, child: &Path) -> Option<(Duration, Path)> {
         let (not_before, wait) = self.waiting.remove(child)?;
         let line = self.lines.get_mut(&wait)?;

@@ -11,9 +11,9 @@ use crate::command::EventKind;
 /// milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventFacts {
-    /// The child of a template has ended normally.
+    /// A child that was spawned from a template has ended normally.
     EndedNormally {
-        /// The message of its cause.
+        /// The description of how the run ended.
         cause: String,
     },
     /// A run that was ready fails its readiness check.
@@ -30,32 +30,32 @@ pub enum EventFacts {
     },
     /// A lost run goes on, because its node has returned before a replacement started.
     TakenBack {
-        /// The run.
+        /// The number of the run that goes on.
         incarnation: Incarnation,
     },
     /// A node has restarted a child while it was cut off.
     RestartedLocally {
-        /// How often.
+        /// The number of restarts.
         count: u64,
-        /// The message of the last cause.
+        /// The description of how the last run ended.
         cause: String,
     },
     /// A worker has become sick.
     WorkerSick {
-        /// Its mailbox.
+        /// The worker's mailbox.
         mailbox: Path,
-        /// The number of different messages on which it failed or crashed in a row.
+        /// The number of different messages on which the worker failed or crashed in a row.
         messages: u64,
-        /// Its last error.
+        /// The worker's last error.
         error: String,
     },
     /// A worker is no longer sick.
     WorkerWell {
-        /// Its mailbox.
+        /// The worker's mailbox.
         mailbox: Path,
-        /// Why.
+        /// Why the sickness has ended.
         recovery: Recovery,
-        /// The messages that have used up their attempts meanwhile.
+        /// The number of messages that have used up their attempts since the failures began.
         dead_letters: u64,
         /// When the failures began.
         since: u64,
@@ -66,25 +66,25 @@ pub enum EventFacts {
     JobPaused,
     /// An operator has resumed the schedule of a job.
     JobResumed,
-    /// A cron job begins to skip its times.
+    /// A cron job begins to skip its scheduled times.
     JobSkips {
-        /// The first time that it skips.
+        /// The first time that the job skips.
         time: u64,
-        /// Why.
+        /// Why the job cannot start a run.
         obstacle: JobObstacle,
     },
     /// The run of a job has failed, and no retry follows.
     JobFailed {
-        /// The time of its schedule for which it ran.
+        /// The scheduled time for which the job ran.
         time: Option<u64>,
-        /// The message of its cause.
+        /// The description of how the run ended.
         cause: String,
     },
     /// An operator has deleted the state of keys of a mailbox.
     StatesDeleted {
         /// The number of keys.
         count: u64,
-        /// The first of them, if the operator has named them.
+        /// The first of the keys, if the operator has named them.
         first: Option<String>,
     },
     /// A pool has got a spare worker.
@@ -93,14 +93,14 @@ pub enum EventFacts {
     SpareRemoved,
     /// An admin has revoked the certificates of a person or program.
     CertificatesRevoked {
-        /// The name in them.
+        /// The holder's name in the certificates.
         name: NodeName,
     },
     /// An admin has restored one tree from a backup.
     TreeRestored {
-        /// The messages that came back with it, including scheduled ones.
+        /// The number of restored messages, including scheduled ones.
         messages: u64,
-        /// Its dead letters.
+        /// The number of restored dead letters.
         dead_letters: u64,
     },
 }
@@ -108,24 +108,24 @@ pub enum EventFacts {
 /// Why a worker is no longer sick. Variants are only ever appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recovery {
-    /// It has handled a message.
+    /// The worker has handled a message successfully.
     Succeeded,
-    /// An operator has stopped it, or a new version has replaced it.
+    /// An operator has stopped the worker, or a new version has replaced it.
     Replaced,
 }
 
 /// Why a job cannot start a run. Variants are only ever appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobObstacle {
-    /// An operator has stopped it.
+    /// An operator has stopped the job.
     Stopped,
-    /// Its supervisor is not up.
+    /// The job's supervisor is not up.
     SupervisorDown,
-    /// Its last run has not ended.
+    /// The job's last run has not ended.
     Running,
-    /// Its last run still waits to start.
+    /// The job's last run still waits to start.
     Waiting,
-    /// It waits for removed children to end.
+    /// The job waits for removed children to end.
     Postponed,
 }
 

@@ -1,4 +1,5 @@
-//! The newest events, and older ones that have an author. Nearly every command adds one while a clone of the state exists, so adding one must copy little.
+//! The newest events, and some older ones that name the author of a request. Nearly every command adds an event while a
+//! clone of the state exists, so adding one must copy little.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
 
-/// Events that the state keeps.
+/// The number of recent events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
-/// Older events that the state also keeps, because they say who made a request. Routine events and the others each get
-/// this many places.
+/// The number of older events that the state also keeps, because they name who made a request. The limit applies
+/// separately to routine events and to the others.
 pub const AUTHORED_KEPT: usize = 1_024;
-/// Events that are stored and dropped together.
+/// The number of events in one block. A block is stored and dropped as a whole.
 const BLOCK: usize = 16;
 
 type Block = Arc<Vec<Arc<Event>>>;
@@ -26,9 +27,10 @@ pub struct EventLog {
     /// The full blocks, by the number of their last event. The first one may begin with events that are no longer kept.
     full: OrdMap<u64, Block>,
     newest: Block,
-    /// The events with an author that are older than all others.
+    /// The events with an author that are older than all recent events.
     authored: OrdMap<u64, Arc<Event>>,
-    /// Their numbers: first those that are not routine, then those that are.
+    /// The numbers in `authored`. The first set has the events that are not routine, and the second has the routine
+    /// ones.
     authored_by_class: [OrdSet<u64>; 2],
 }
 

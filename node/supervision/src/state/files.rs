@@ -14,7 +14,8 @@ impl Cluster {
         self.kept_specs().flat_map(|spec| spec.sent_files()).chain(self.files_in_use()).collect()
     }
 
-    /// The sent files that are needed even if no tree is reverted. This visits every member.
+    /// The uploaded files that current specs and members use, without those that only a revert needs. This visits every
+    /// member.
     pub fn files_in_use(&self) -> BTreeSet<Checksum> {
         let mut files: BTreeSet<Checksum> = self.trees.values().flat_map(|spec| spec.sent_files()).collect();
         let mut previous = None;

@@ -1,4 +1,4 @@
-//! Which children restart together, stay together and move together.
+//! Finds the children that restart together, are colocated, or move together.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,13 @@ use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, Supervisor,
 use crate::state::queries::{has_its_last_run, is_down_for, is_startable};
 use crate::state::subtree::name_below;
 
-/// Whether the children of a supervisor stand and fall together.
+/// Whether the supervisor's strategy restarts several children together.
 pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
     cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
 }
 
-/// The processes that start again where a member has to end: it alone, or what its group takes down and starts with it.
+/// The processes that restart if this member has to end. That is the member alone, or all that its group restarts with
+/// it.
 pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(parent) = path.parent() else { return Vec::new() };
     let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
@@ -32,7 +33,8 @@ pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     found
 }
 
-/// Whether a member that its group takes down starts again with it: a temporary one only where it had not started yet.
+/// Whether a member starts again after a group restart has stopped it. A temporary member does so only if it had not
+/// started yet.
 pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let is_waiting = match &member.body {
@@ -50,7 +52,7 @@ pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
     parent.is_some_and(|(at, parent)| takes_down(at, parent, child))
 }
 
-/// Whether a group restart takes down a child or a supervisor above it.
+/// Whether a group restart is stopping this child or a supervisor above it.
 pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
     cluster.above(child).any(|(at, supervisor)| takes_down(at, supervisor, child))
 }
@@ -71,7 +73,8 @@ pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
     found
 }
 
-/// A process, or all processes below a supervisor that starts afresh: all but those that an operator stopped.
+/// Adds the processes at and below `path` to `found`. It skips members that an operator has stopped or that are being
+/// removed.
 pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
     let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return };
     match &member.body {
@@ -82,18 +85,18 @@ pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
     }
 }
 
-/// The outermost supervisor above `path` that keeps everything below it on one node.
+/// The outermost supervisor above `path` that has `colocate` set.
 pub fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
     cluster.above(path).filter(|(_, above)| above.colocate).last().map(|(at, _)| at.clone())
 }
 
-/// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
+/// The outermost colocated supervisor at or above `path`, if there is one.
 pub fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
     let keeps_its_own = cluster.supervisor(path).is_some_and(|supervisor| supervisor.colocate);
     colocated_by(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
 }
 
-/// Whether a supervisor keeps all below it together, and not all that runs there is on one node.
+/// Whether `by` is an outermost colocated supervisor whose runs are spread over several nodes.
 pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
     if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || colocated_by(cluster, by).is_some() {
         return false;
@@ -103,8 +106,8 @@ pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
     nodes.len() > 1
 }
 
-/// What makes a run move with others, whichever of those asks: what it stays together with, or its group where each member takes
-/// all others along. `None` where others may move without it.
+/// The supervisor whose runs all move if any of them moves: the outermost colocated one above `path`, or else a
+/// `one_for_all` parent. It is `None` if the others may move without this run.
 pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     let binds = |(level, (_, above)): &(usize, (&Path, &Supervisor))| {
         above.colocate || (*level == 0 && above.strategy == Strategy::OneForAll)
@@ -112,7 +115,7 @@ pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     cluster.above(path).enumerate().filter(binds).last().map(|(_, (at, _))| at.clone())
 }
 
-/// The outermost supervisor above a child that makes it stand and fall, or stay together, with others.
+/// The outermost supervisor above a child that is a group or is colocated.
 pub(crate) fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
     cluster
         .above(path)
@@ -121,21 +124,21 @@ pub(crate) fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
         .map(|(at, _)| at.clone())
 }
 
-/// What decides whether a node can take a child, beside the node.
+/// The properties of a child that decide whether a node can take it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Requirements {
     slots: u32,
     require: BTreeSet<Label>,
     feature: Option<Feature>,
     abilities: NodeAbilities,
-    /// The supervisor for whose sake it stays together with others.
+    /// The outermost colocated supervisor above the child.
     pub together: Option<Path>,
     /// The child itself, if only the node with its name can take it.
     bound: Option<Path>,
 }
 
 impl Requirements {
-    /// The kind of the process at `path`.
+    /// The requirements of the process at `path`.
     pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
         let spec = &cluster.process(path)?.spec;
         Some(Self {

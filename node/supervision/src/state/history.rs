@@ -1,4 +1,4 @@
-//! The history of a member: how its runs ended, who paid and what followed.
+//! The history of a member: how its runs ended, which budget or message was charged, and what the rules did next.
 
 use std::sync::Arc;
 
@@ -9,18 +9,20 @@ use crate::state::cluster::HistoryEntry;
 use crate::state::transition::Transition;
 use crate::versions::RULES_4;
 
-/// Folded endings that are kept of each member.
+/// The maximum number of entries in a member's history. Beyond it, the oldest is dropped.
 pub const HISTORY_KEPT: usize = 100;
-/// How the message begins if a run exceeded its memory limit. Such an ending is not folded with another SIGKILL.
+/// The start of the cause's message if a run exceeded its memory limit. Such an entry is not merged with another
+/// SIGKILL.
 pub(crate) const OVER_MEMORY: &str = "out of memory";
 
 impl Transition<'_> {
-    /// Records what was decided about an ending.
+    /// Records the end of a run in the member's history, with what was charged and decided.
     pub fn note(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         self.record(path, history_entry(cause, charged, payer, decision, self.wall()));
     }
 
-    /// Completes the record of an ending of a supervisor: an escalation stands there since it began.
+    /// Works like [`Self::note`] for a supervisor. An escalation got its entry when it began, so this completes that
+    /// entry.
     pub fn conclude(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         let wall = self.wall();
         match self.member(path).history.last_mut() {
@@ -33,11 +35,12 @@ impl Transition<'_> {
         }
     }
 
-    /// Adds an ending to the history of a member, folded with the one before where they are equal.
+    /// Adds an entry to the history of a member. It is merged with the previous entry if both are equal.
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
-        // The text about a budget differs with each charge. Any other text names another payer.
+        // Ignore the `payer` text of a budget, because it differs with each charge. Other texts differ only if
+        // something else was charged.
         let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
-        // Each run of a job keeps its own duration.
+        // The runs of a job are never merged, so that each keeps its own duration.
         let may_fold = !self.cluster.is_job(path);
         let member = self.member(path);
         match member.history.last_mut() {
@@ -54,7 +57,7 @@ impl Transition<'_> {
     }
 }
 
-/// A single ending at the wall-clock time `at`.
+/// The history entry for a single run that ended at the wall-clock time `at`.
 pub(crate) fn history_entry(
     cause: &Arc<CauseChain>,
     charged: bool,
@@ -65,15 +68,17 @@ pub(crate) fn history_entry(
     HistoryEntry { cause: cause.clone(), charged, payer, decision, count: 1, first: at, last: at, earlier: Vec::new() }
 }
 
-/// Whether two endings are equal but for when and in which run they happened. Escalations are never folded: each has its own
-/// evidence. The node counts, because a runner may say *the same standard error as the last time here*.
+/// Whether two entries are equal except for their time and their run. Escalations are never equal, because each has its
+/// own evidence. The node is compared too, because a runner may report that the standard error is the same as last time
+/// on that node.
 fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
     let [a_cause] = a.cause.levels.as_slice() else { return false };
     let [b_cause] = b.cause.levels.as_slice() else { return false };
     let Cause { path: _, class, message, code, signal, incarnation: _, node, stderr } = a_cause;
     let same_cause = (class, code, signal, node, stderr)
         == (&b_cause.class, &b_cause.code, &b_cause.signal, &b_cause.node, &b_cause.stderr);
-    // These messages hold the time that the run took; the others say what a class alone does not.
+    // The messages of these classes include the duration of the run, so they are not compared. Other messages add
+    // details to the class, and must match.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);
     let same_kind = message.starts_with(OVER_MEMORY) == b_cause.message.starts_with(OVER_MEMORY);
     same_cause && same_kind && a.charged == b.charged && (timed || *message == b_cause.message)
@@ -93,7 +98,7 @@ pub(crate) fn escalated(path: &Path, message: String) -> Cause {
     }
 }
 
-/// A chain of one level.
+/// A cause chain that consists of this cause alone.
 pub(crate) fn chain(cause: Cause) -> Arc<CauseChain> {
     Arc::new(CauseChain::of(cause))
 }

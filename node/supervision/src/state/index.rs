@@ -41,18 +41,19 @@ pub(crate) use siblings::Sought;
 /// The indexes of a cluster. They are no part of its state, so comparisons ignore them.
 #[derive(Clone, Default)]
 pub(crate) struct Index {
-    /// The children and groups that wait for room and for no timer.
+    /// The children and groups that wait only for free slots, and not for a timer.
     due: OrdMap<Path, Ticket>,
-    /// The same by what they need. A colocated supervisor has one entry for everything below it.
+    /// The entries of `due`, queued by placement request. A colocated supervisor has one entry for everything below it.
     pub waiting: RequestQueue,
     pub colocated: overflow::Colocated,
     /// The runs that still have to leave a drained node.
     to_leave: OrdMap<Path, Ticket>,
-    /// The same by what they need. Runs that move as one have one entry, at their supervisor.
+    /// The entries of `to_leave`, queued by placement request. Runs that move together have one entry, at their
+    /// supervisor.
     pub leaving: RequestQueue,
-    /// The supervisors of `PlacementQueue::apart`.
+    /// The colocated supervisors whose children are not on one node yet. See `PlacementQueue::apart`.
     pub apart: RequestQueue,
-    /// The mailboxes that try a message alone on a node, or wait to do so.
+    /// The mailboxes with a message that runs alone on a node, or waits to, because it may have caused node losses.
     pub trials: OrdSet<Path>,
     /// The members that are being removed. Spawned children are left out, because no added child waits for them.
     pub removed: OrdSet<Path>,
@@ -86,7 +87,7 @@ impl Index {
         index
     }
 
-    /// The children and groups that an entry of [`Self::waiting`] stands for, in the order of their turns.
+    /// The children and groups that an entry of [`Self::waiting`] stands for, in queue order.
     pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Ticket> {
         if cluster.supervisor(entry).is_some_and(|supervisor| supervisor.colocate) {
             return self.due_within(entry).cloned().collect();
@@ -94,7 +95,7 @@ impl Index {
         self.due.get(entry).cloned().into_iter().collect()
     }
 
-    /// The runs that an entry of [`Self::leaving`] stands for, in the order of their turns.
+    /// At most `most` of the runs that an entry of [`Self::leaving`] stands for, in queue order.
     pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
         let supervisor = (!self.to_leave.is_empty()).then(|| cluster.supervisor(entry)).flatten();
@@ -110,7 +111,7 @@ impl Index {
         entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
     }
 
-    /// Whether the run at `path` has to leave a drained node, and needs no turn for that.
+    /// Whether the run at `path` has to leave a drained node, and need not wait for a turn in its pool.
     pub fn is_leaving(&self, path: &Path) -> bool {
         self.to_leave.contains_key(path)
     }
@@ -120,12 +121,12 @@ impl Index {
         entries_within(&self.to_leave, top).next().is_some() || self.turns.waiting(top).next().is_some()
     }
 
-    /// The children and groups at and below `top` that wait for room.
+    /// The children and groups at and below `top` that wait for free slots.
     fn due_within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Ticket> {
         entries_within(&self.due, top).map(|(_, turn)| turn)
     }
 
-    /// Whether nothing is queued before or after these changes, which is the usual case.
+    /// Whether the queues are empty both before and after these members changed, which is the usual case.
     fn stays_empty(&self, cluster: &Cluster, changed: &[Path]) -> bool {
         let is_due = |path: &Path| due_order(cluster, path).is_some();
         self.due.is_empty()
@@ -179,10 +180,10 @@ impl Index {
 
     fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         self.to_leave.get_min()?;
-        // A need may ask for too little, so a part of a large group stands for all of it.
+        // A placement request may understate the slots, so the first runs of a large group can stand for all of it.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Ticket { path: path.clone(), ..*leavers.first()? };
-        // A run that is temporary, or whose supervisor stops, needs no room elsewhere.
+        // A run needs no slots on another node if it is temporary or its supervisor is stopping.
         let goes_on = |run: &Path| {
             upwards(run).take_while(|at| at != path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
         };
@@ -204,13 +205,13 @@ fn is_refused(member: &Member) -> bool {
     matches!(&member.body, Body::Process(process) if !process.refusals.is_empty())
 }
 
-/// The place in the queue of a child or group that waits for room and for no timer.
+/// The position in the placement queue of a child or group. It is `None` unless it waits only for free slots.
 fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
     let pending = (!cluster.placement.waiting().is_empty()).then(|| cluster.pending_at(path))??;
     (!cluster.timers.contains(&(pending.not_before, path.clone()))).then_some(pending.order)
 }
 
-/// The turn of a child or group that waits. If its node was lost, it goes before all others.
+/// The ticket of a waiting child or group. Children whose node was lost, and their groups, go before all others.
 pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
     let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
@@ -223,7 +224,8 @@ pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Nod
     cause.node.as_ref().filter(|_| cause.class == CauseClass::NodeLost)
 }
 
-/// A group moves before the runs that lie deeper in it. Temporary runs come last, because they end with the others.
+/// The ticket of a run that has to leave a drained node. Runs nearer to the root go first. Temporary runs come last,
+/// because they end with the others.
 fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
@@ -244,7 +246,8 @@ pub(crate) struct StaleEntries {
 }
 
 impl Transition<'_> {
-    /// Notes that the indexes have to look at a member again.
+    /// Marks the index entries of a member as out of date. Rolling updates and dependency waits, if any, are advanced
+    /// too.
     pub fn reindex(&mut self, path: &Path) {
         if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.dependency_waits.by_dependency().is_empty() {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
@@ -256,24 +259,27 @@ impl Transition<'_> {
         }
     }
 
-    /// Notes that the node of these runs was drained or undrained.
+    /// Marks the entries of these runs as out of date, because their node was drained or undrained.
     pub fn reindex_runs(&mut self, runs: Vec<Path>) {
         self.stale.unindexed.extend(runs);
     }
 
-    /// Notes that an operator stopped or started a member. That changes what the colocated supervisors below it need.
+    /// Marks the queue entries at and below `top` as out of date, because an operator stopped or started that member.
+    /// That changes the placement requests of the colocated supervisors below it.
     pub fn reindex_below(&mut self, top: &Path) {
         let index = &self.cluster.index;
         self.stale.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
     }
 
-    /// Notes that a group takes down other members than before. A run that its group stops does not wait to leave a drained node.
+    /// Marks a group's runs on drained nodes as out of date, because its restart now stops other members than before. A
+    /// run that its group stops does not wait to leave a drained node.
     pub fn reindex_leaving(&mut self, group: &Path) {
         let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
         self.stale.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
-    /// Notes that the runs which have to leave a drained node may no longer have to, or may need other room.
+    /// Marks all runs that wait to leave a drained node as out of date. They may no longer have to leave, or need other
+    /// slots.
     pub fn reindex_drained(&mut self) {
         self.stale.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
         self.stale.unindexed.extend(self.cluster.index.turns.leavers().iter().cloned());
@@ -298,7 +304,7 @@ impl Transition<'_> {
 }
 
 impl WorkingState<'_> {
-    /// Must follow each change of the failed starts of a process.
+    /// Updates the index of failed starts. Call this after each change to the `refusals` of a process.
     pub fn update_refused(&mut self, path: &Path) {
         if self.member(path).is_some_and(is_refused) {
             self.0.index.refused.insert(path.clone());
@@ -309,13 +315,13 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// Brings the index of trials up to date for one mailbox.
+    /// Updates the entry of one mailbox in [`Index::trials`].
     pub(crate) fn update_trials(&mut self, mailbox: &Path) {
         self.index.update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));
     }
 }
 
-/// The invariant that the indexes match the state.
+/// Checks the invariant that the indexes equal those built afresh from the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
     let (index, built) = (&cluster.index, Index::of(cluster));
     let Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, .. } =

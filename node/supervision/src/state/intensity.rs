@@ -15,34 +15,34 @@ pub const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// The crashes that count against a budget, the oldest first. Holds at most one more than the budget allows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    /// They.
+    /// The crashes, the oldest first.
     pub crashes: VecDeque<Crash>,
 }
 
-/// A crash that counts.
+/// A crash that counts against a restart budget.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crash {
-    /// When it was applied.
+    /// The cluster time at which the crash was applied.
     pub at: Duration,
-    /// The child of the budget's owner that crashed.
+    /// The crashed child of the supervisor that owns the budget.
     pub child: Path,
-    /// Why.
+    /// The cause of the crash.
     pub cause: Arc<CauseChain>,
 }
 
-/// What a budget says to one more crash.
+/// The result of charging a crash to a restart budget.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Budget {
-    /// It pays; `spent` of `max_restarts` are spent.
+    /// The budget allows the restart.
     Pays {
-        /// Crashes in the window, this one included.
+        /// The number of crashes in the window, including this one.
         spent: u32,
     },
-    /// It never ends.
+    /// The budget is unlimited, and allows the restart.
     Unlimited,
-    /// It is spent: escalate.
+    /// The budget is exhausted, and allows no restart.
     Spent {
-        /// Crashes in the window, this one included.
+        /// The number of crashes in the window, including this one.
         crashes: u32,
         /// The length of the window.
         within: Duration,
@@ -50,8 +50,8 @@ pub enum Budget {
 }
 
 impl Window {
-    /// Counts a crash: `max_restarts` of them within the window are paid for, the next is not. A crash counts while
-    /// `now - then < within`.
+    /// Charges a crash. The budget allows `max_restarts` crashes within the window, and the next one exhausts it. A
+    /// crash counts while `now - then < within`.
     pub fn charge(&mut self, intensity: Intensity, crash: Crash) -> Budget {
         let Intensity::Limited { max_restarts, within } = intensity else {
             self.crashes.clear();
@@ -84,18 +84,19 @@ impl Window {
     }
 }
 
-/// The `n`-th delay (from 0) of a backoff: `min(cap, base * factor^n)`, shortened by up to `jitter` percent. `dice` decides by
-/// how much: equal dice, equal delay.
+/// The `n`-th delay (from 0) of a backoff: `min(cap, base * factor^n)`, shortened by up to `jitter` percent.
+/// `pseudo_random` decides by how much, so equal arguments give equal delays.
 pub fn delay(backoff: &Backoff, n: u32, pseudo_random: u64) -> Duration {
     let longest = backoff.longest(n);
     let longest = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
-    // 1/1024ths of the jitter percentage; a delay is at most a day, so nothing overflows.
+    // Cut 0 to 1024 1024ths of the largest jitter. A delay is at most a day, so nothing overflows.
     let cut = longest / 100 * u64::from(backoff.jitter) / 1024 * (pseudo_random % 1025);
     Duration::from_micros(longest - cut)
 }
 
-/// A number that differs between children and runs and is the same on every machine: FNV-1a of the path and the run, stirred
-/// by SplitMix64's finaliser. A named, fixed algorithm, because it is replayed from the log for ever.
+/// A number that differs between children and runs, and is the same on every machine. It is the FNV-1a hash of the path
+/// and the run, mixed by SplitMix64's finaliser. The algorithm must never change, because old logs must replay to the
+/// same state.
 pub fn pseudo_random(path: &Path, run: u64) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in path.as_str().bytes().chain(run.to_le_bytes()) {
@@ -106,20 +107,20 @@ pub fn pseudo_random(path: &Path, run: u64) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// What happened in the last 60 s of cluster time, counted by whole seconds.
+/// Counts occurrences in the last 60 s of cluster time, in buckets of one second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
-    /// (second, how many in it), the oldest first; at most 61.
+    /// Pairs of a second and its count, the oldest first. There are at most 61.
     buckets: VecDeque<(u64, u32)>,
 }
 
 impl Rate {
-    /// Counts one.
+    /// Counts one occurrence.
     pub fn count(&mut self, now: Duration) {
         self.count_many(now, 1);
     }
 
-    /// Counts several at once.
+    /// Counts several occurrences at once.
     pub fn count_many(&mut self, now: Duration, many: u64) {
         let many = u32::try_from(many).unwrap_or(u32::MAX);
         let second = now.as_secs();
@@ -132,7 +133,7 @@ impl Rate {
         }
     }
 
-    /// How many in the last 60 s.
+    /// The number of occurrences in the last 60 s.
     pub fn per_minute(&self, now: Duration) -> u32 {
         let second = now.as_secs();
         self.buckets

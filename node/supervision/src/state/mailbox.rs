@@ -31,106 +31,109 @@ pub use worker_index::WorkerIndex;
 
 /// The version of the rules that brought mailboxes and pools.
 pub const MAIL_RULES: u32 = 2;
-/// Attempts that are kept of each message, over all its lives.
+/// The maximum number of recorded attempts of a message, over all its lives. Each redrive begins a new life.
 pub const ATTEMPTS_KEPT: usize = 50;
-/// Attempts that are kept of each of its lives.
+/// The maximum number of recorded attempts in one life of a message.
 pub const LIFE_KEPT: usize = 20;
-/// Of those that are kept, the first that are never left out for newer ones: what began it tells most.
+/// The number of first attempts that newer ones never displace, because the first failures usually explain the most.
 pub const FIRST_KEPT: usize = 3;
-/// Most bytes that an attempt says why in a mailbox that is full: what it keeps cannot be refused, only be short.
+/// The maximum length of an attempt's reason, in bytes, if the mailbox is full. An attempt cannot be refused, so its
+/// record is shortened instead.
 pub const SHORT_WHY: usize = 128;
-/// Most bytes of standard error that an attempt keeps.
+/// The maximum number of bytes of standard error that an attempt stores.
 pub const ATTEMPT_STDERR: usize = 1 << 10;
-/// Cluster time for which the id of a message that is done is still known. See `docs/mailboxes.md`.
+/// The cluster time for which a mailbox remembers the id of a done message, to detect duplicates. See
+/// `docs/mailboxes.md`.
 pub const IDS_KNOWN_FOR: Duration = Duration::from_secs(600);
-/// Ids of messages that are done that a mailbox still knows in any case, the newest.
+/// A mailbox keeps this many of the newest ids of done messages, even if [`IDS_BYTES`] is exceeded.
 pub const IDS_KEPT: usize = 100_000;
-/// Beyond them all mailboxes together know ids that weigh so much: some 700,000. Those of ten minutes at 60,000 a second would take
-/// more than 6 GB.
+/// The memory for remembered ids in all mailboxes, enough for about 700,000. Beyond it, old ids are forgotten early.
+/// Ten minutes of ids at 60,000 messages a second would take more than 6 GB.
 pub const IDS_BYTES: u64 = 128 << 20;
-/// What an id weighs beyond its text, in the two maps that have it: measured.
+/// The measured memory that an id takes in its two maps, in addition to its text.
 pub const ID_OVERHEAD: u64 = 160;
-/// Cluster time for which the reply to a message is kept for whoever asks.
+/// The cluster time for which the reply to a message is stored for its sender.
 pub const REPLIES_KEPT_FOR: Duration = Duration::from_secs(60);
-/// Replies that a mailbox keeps, the newest.
+/// The maximum number of replies that a mailbox stores. Beyond it, the oldest is dropped.
 pub const MAIL_REPLIES_KEPT: usize = 1_000;
 
 /// The mailbox of a worker or pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mailbox {
-    /// What the spec says of it.
+    /// The settings of the mailbox.
     pub spec: MailboxSpec,
-    /// An operator paused it: nothing is delivered.
+    /// Whether an operator has paused the mailbox. It then delivers nothing.
     pub paused: bool,
-    /// Its worker is gone from the tree, and this becomes of what is in it.
+    /// Set if the worker or pool was removed from its tree. The value says what happens to the remaining messages.
     pub closed: Option<Leftover>,
-    /// What is still to be done with all that is in it. Nothing is delivered before.
+    /// The unfinished bulk operations, such as a purge. Nothing is delivered until they are done.
     pub sweeps: BTreeMap<Chore, Sweep>,
     /// No message of this mailbox has a higher number.
     pub named: u64,
-    /// Accusations that were made so far.
+    /// Before version 7 of the rules: the number of entries ever added to `accusations`, which also numbers them.
     pub accused: u64,
-    /// What became of messages.
+    /// The totals of messages and attempts.
     pub counters: MailboxCounters,
-    /// What counts against its bound of bytes.
+    /// The bytes that count against `max_bytes`.
     pub bytes: u64,
-    /// What of that is in the sum of the cluster; between two commands, all of it.
+    /// The part of `bytes` that the cluster's total already includes. Between two commands, it equals `bytes`.
     pub summed: u64,
-    /// Messages that wait or are held, by number.
+    /// The messages that wait or that a worker holds, by number.
     pub messages: NumberMap<Message>,
-    /// Where those that wait stand.
+    /// The queues of the waiting messages.
     pub queues: Queues,
     /// Dead letters, by number.
     pub dead: OrdMap<u64, Arc<DeadLetter>>,
-    /// Producers' ids that are known, with the number of each.
+    /// The message number for each remembered id that a sender has given.
     pub ids: OrdMap<Arc<str>, u64>,
-    /// Those of messages that are done, by when.
+    /// The remembered ids of done or purged messages, by the time of their end and their number.
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
-    /// What these weigh.
+    /// The memory that the entries of `ended_ids` take.
     pub id_bytes: u64,
-    /// What of that is in the sum of the cluster; between two commands, all of it.
+    /// The part of `id_bytes` that the cluster's total already includes. Between two commands, it equals `id_bytes`.
     pub ids_summed: u64,
-    /// What became of messages whose senders wait for a reply, by when and number.
+    /// The results of messages whose senders wait for a reply, by time and message number.
     pub replies: OrdMap<(Duration, u64), Arc<StoredReply>>,
-    /// When the newest of these became so, by number.
+    /// The time of the newest entry in `replies` for each message number.
     pub replied: OrdMap<u64, Duration>,
-    /// Everyone who works on it or did, by path.
+    /// The present and former workers of the mailbox, by path.
     pub workers: OrdMap<Path, Arc<Worker>>,
-    /// Workers that can take a message more, by how many they hold.
+    /// The workers that can take another message, ordered by the number of messages that they hold.
     pub free: OrdSet<(u64, Path)>,
     /// Before version 7 of the rules: workers with a streak of crashes.
     pub streaks: OrdSet<Path>,
     /// How many workers are [well](Worker::is_well).
     pub well: u64,
-    /// Before version 7 of the rules: crashes on several messages at once that are not explained yet.
+    /// Before version 7 of the rules: the crashes on several messages whose culprit is not known yet.
     pub accusations: OrdMap<u64, Arc<Accusation>>,
-    /// Held messages that are tried alone on a node, with that node: see [`Queues::risky`].
+    /// The node of each held message that is on trial for node losses. See [`Queues::risky`].
     pub risky: OrdMap<u64, NodeName>,
-    /// When something of it is due, as it stands in the timers.
+    /// The time of the mailbox's entry in [`Cluster::mail_timers`].
     pub wake: Option<Duration>,
-    /// Messages taken in of late.
+    /// The messages that were enqueued in the last minute.
     pub enqueue_rate: Rate,
-    /// Messages done of late.
+    /// The messages that were done in the last minute.
     pub done_rate: Rate,
-    /// Limits the number of its events.
+    /// Limits the number of events about this mailbox.
     #[serde(default, with = "added::MailThrottle")]
     pub throttle: EventThrottle,
-    /// The worker that searches for the culprit among the suspects.
+    /// The worker that retries the suspects of a crash in halves, to find the message that caused it.
     #[serde(default, with = "added::Searcher")]
     pub searcher: Option<Path>,
     /// Before this time, no sick worker gets a message for its last attempt.
     #[serde(default, with = "added::NextLastAttempt")]
     pub next_last_attempt: Duration,
-    /// The mailboxes that its results have filled beyond twice a limit. It delivers nothing until they have room again.
+    /// The mailboxes that the follow-up messages of this one have filled beyond twice a limit. This mailbox delivers
+    /// nothing until they have space again.
     #[serde(default, with = "added::OverfullTargets")]
     pub overfull_targets: BTreeSet<Path>,
-    /// The order and the state of its keys.
+    /// The order of the messages of each key, and the state of the keys.
     #[serde(skip)]
     pub keys: Keys,
-    /// Workers that are sick or get no messages for a second.
+    /// The workers that are sick, or that get no messages for a second to test whether they die without any.
     #[serde(skip)]
     pub watched: OrdSet<Path>,
-    /// Further lists of workers.
+    /// Indexes of the workers that delivery treats specially.
     #[serde(skip)]
     pub worker_index: WorkerIndex,
     /// Before version 7 of the rules: workers that are sick because of their failures.
@@ -141,78 +144,80 @@ pub struct Mailbox {
     pub scheduled: ScheduledMail,
 }
 
-/// What became of messages.
+/// The totals of the messages and attempts of a mailbox.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailboxCounters {
-    /// Taken in.
+    /// The number of messages that were accepted.
     pub enqueued: u64,
-    /// Handled.
+    /// The number of messages that were handled successfully.
     pub done: u64,
-    /// Purged by operators.
+    /// The number of messages that operators have purged.
     pub purged: u64,
-    /// Charged attempts, of all messages there ever were.
+    /// The number of attempts that were charged to their message.
     pub charged: u64,
-    /// Deliveries.
+    /// The number of deliveries.
     pub delivered: u64,
-    /// Deliveries beyond the first of each life.
+    /// The number of deliveries after the first one in each life of a message.
     pub redelivered: u64,
-    /// Messages that became dead letters, by cause.
+    /// The number of messages that became dead letters, by cause.
     pub died: BTreeMap<DeathKind, u64>,
-    /// Attempts that only the restart budget of the worker paid for.
+    /// The number of attempts that were charged only to the restart budget of the worker.
     pub worker_paid: u64,
-    /// Attempts that the loss of a node ended.
+    /// The number of attempts that ended with the loss of a node.
     pub node_losses: u64,
-    /// Attempts that nobody paid for: given back, rejected, crashed by a worker that was sick or was replaced, or of a message that was
-    /// gone before there was a verdict on its worker.
+    /// The number of attempts that were not charged. The message was returned or rejected, its worker crashed and was
+    /// sick or replaced, or the message was gone before the crash was blamed on it or on its worker.
     pub unpaid: u64,
-    /// Over the first deliveries of all messages: the time that the message was in the mailbox before, in cluster time.
+    /// The total cluster time that messages have waited for their first delivery.
     pub waited: Duration,
-    /// Over all messages done: the time that the worker held the message, in cluster time.
+    /// The total cluster time for which workers held the messages that they finished successfully.
     pub worked: Duration,
-    /// Attempts that ended in a crash on several messages at once: who did it shows by the attempts after it.
+    /// The number of attempts that ended in a crash on several messages at once. Later attempts reveal the culprit.
     pub several: u64,
-    /// Ids of messages that were forgotten before their time, for want of room: a message that is sent again with one is a new one.
+    /// The number of ids that were forgotten early to save memory. A message that is sent again with such an id counts
+    /// as new.
     pub ids_forgotten: u64,
 }
 
-/// Where messages that wait stand: each in one of these, as its [`State`] says.
+/// The queues of waiting messages. The [`State`] of a message names its queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queues {
-    /// Never accused of anything.
+    /// The messages that have never failed, and were never suspected of causing a crash or a node loss.
     pub fresh: NumberSet,
-    /// Accused before, or redriven.
+    /// The messages that have failed, were suspected of causing a crash or a node loss, or were redriven.
     pub again: NumberSet,
-    /// One more node loss would reach `max_node_losses`: each is tried alone on a node.
+    /// The messages for which one more node loss would reach `max_node_losses`. Each is tried alone on a node.
     pub risky: NumberSet,
-    /// Suspected of a crash that may have come from another message.
+    /// The messages that are suspected of a crash which another message may have caused instead.
     pub suspects: NumberSet,
-    /// In a retry delay, or waiting for a redrive's turn.
+    /// The messages that wait out a retry delay or the pace of a redrive, by the end of their wait.
     pub delayed: OrdSet<(Duration, u64)>,
-    /// Waits until it is known whether the message or its worker caused a crash.
+    /// The messages that wait until it is known whether they or their worker caused a crash.
     pub undecided: NumberSet,
-    /// Its last attempt crashed a worker, so it is retried alone. The first number is that of its charged attempts.
+    /// The messages whose last attempt crashed a worker, and that are retried alone. Each entry is the number of
+    /// charged attempts and the message number.
     #[serde(skip)]
     pub culprits: OrdSet<(u32, u64)>,
-    /// The messages in `again`, each with the number of its charged attempts in front.
+    /// The messages in `again`, ordered by the number of their charged attempts.
     #[serde(skip)]
     pub again_by_attempts: OrdSet<(u32, u64)>,
-    /// The waiting messages that have an expiry, each with its time in front. They also wait in their usual place.
+    /// The waiting messages that have an expiry, ordered by that time. They are also in their usual queue.
     #[serde(skip)]
     pub expiring: OrdSet<(Duration, u64)>,
 }
 
-/// A message that waits or is held.
+/// A message that waits in a mailbox or that a worker holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// What was sent.
+    /// The payload and its metadata.
     pub content: Content,
-    /// What it went through; `None` for one that nothing has happened to.
+    /// The failed attempts and their consequences. It is `None` if there is nothing to record yet.
     pub failure_record: Option<Arc<FailureRecord>>,
-    /// Where it is.
+    /// Whether a worker holds the message, or else the queue in which it waits.
     pub state: State,
 }
 
-/// Where a message is.
+/// Whether a worker holds a message, or else the queue in which it waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
     /// In [`Queues::fresh`].
@@ -227,42 +232,44 @@ pub enum State {
     Delayed(Duration),
     /// In [`Queues::undecided`].
     Undecided,
-    /// A worker holds it, under this number of its session.
+    /// A worker holds the message. The value is the number of the delivery in the worker's session.
     Held(u64),
     /// In [`Queues::culprits`].
     Culprit,
-    /// It waits for earlier messages of its key, at this place in [`KeyLine::behind`].
+    /// The message waits for earlier messages of its key, at this position in [`KeyLine::behind`].
     Behind(u64),
 }
 
-/// What a message went through.
+/// The failed attempts of a message, and the counts that decide about its retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureRecord {
-    /// From 1; one more with each redrive.
+    /// The number of the message's current life. It begins at 1, and each redrive adds one.
     pub life: u32,
-    /// Attempts of this life that it was charged with.
+    /// The number of attempts in this life that were charged to the message.
     pub charged: u32,
-    /// Attempts of this life that it is charged with unless their worker turns out to be what is wrong.
+    /// The number of attempts in this life that will be charged to the message, unless its worker turns out to be at
+    /// fault.
     pub undecided: u32,
-    /// Losses of nodes of this life that it is accused of.
+    /// The number of node losses in this life that the message is suspected of causing.
     pub node_losses: u32,
-    /// Whether it has ever failed, or was accused of a crash or a loss.
+    /// Whether the message has ever failed, or was suspected of causing a crash or a node loss.
     pub accused: bool,
-    /// Whether it was delivered in this life.
+    /// Whether the message was delivered in this life.
     pub delivered: bool,
-    /// Before version 7 of the rules: it crashed or failed at a worker that was well afterwards.
+    /// Before version 7 of the rules: whether the message failed or crashed at a worker that later succeeded with
+    /// another one.
     pub guilty: bool,
-    /// Before version 7 of the rules: the accusation that it is part of.
+    /// Before version 7 of the rules: the entry of [`Mailbox::accusations`] that suspects this message.
     pub accusation: Option<u64>,
-    /// How often in a row workers gave it back though nobody asked them to.
+    /// The number of times in a row that workers have returned the message without being asked to.
     pub returns: u32,
-    /// Who had it last.
+    /// The worker of the last attempt.
     pub last_worker: Option<Path>,
-    /// Its attempts that are kept, the oldest first.
+    /// The recorded attempts, the oldest first.
     pub attempts: Vec<Arc<Attempt>>,
-    /// Attempts that are not kept any more.
+    /// The number of attempts that were dropped from `attempts`.
     pub left_out: u32,
-    /// In which company it may run.
+    /// Whether the message is suspected of a crash, which limits the messages that may run beside it.
     #[serde(default, with = "added::MessageSuspicion")]
     pub suspicion: Suspicion,
 }
@@ -290,99 +297,99 @@ impl Default for FailureRecord {
 /// One attempt at a message that ended in anything but success.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The life it belongs to.
+    /// The life of the message in which the attempt was made. Each redrive begins a new life.
     pub life: u32,
-    /// The worker.
+    /// The worker that got the message.
     pub worker: Path,
-    /// Where it ran.
+    /// The node of the worker.
     pub node: NodeName,
-    /// Its run.
+    /// The run of the worker.
     pub incarnation: Incarnation,
-    /// When it was delivered, in milliseconds since the Unix epoch.
+    /// When the message was delivered, in milliseconds since the Unix epoch.
     pub began: u64,
-    /// When it ended, in milliseconds since the Unix epoch.
+    /// When the attempt ended, in milliseconds since the Unix epoch.
     pub ended: u64,
-    /// How.
+    /// How the attempt ended.
     pub how: AttemptEnd,
-    /// The class of the run's ending, where that ended it.
+    /// The class of the cause, if the attempt ended because the worker's run did.
     pub class: Option<CauseClass>,
-    /// One sentence.
+    /// The reason for the end of the attempt, in one sentence.
     pub why: String,
-    /// The run's last lines of standard error, where its ending ended the attempt.
+    /// The worker's last lines of standard error, if the attempt ended because its run did.
     pub stderr: String,
-    /// Who pays for it.
+    /// What the attempt is charged to.
     pub payer: Payer,
 }
 
-/// Who pays for an attempt.
+/// What a failed attempt is charged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payer {
-    /// The message: the attempt counts toward `max_attempts`.
+    /// The message is charged, so the attempt counts toward `max_attempts`.
     Message,
-    /// The message, unless the fault turns out to lie with its worker.
+    /// The message will be charged, unless its worker turns out to be at fault.
     Undecided,
-    /// Nobody: the crash may have come from another message.
+    /// Nothing is charged, because another message may have caused the crash.
     OneOfSeveral,
-    /// Only the restart budget of the worker.
+    /// Only the restart budget of the worker is charged.
     Worker,
-    /// Before version 7 of the rules: nobody, because its worker was sick or was replaced.
+    /// Before version 7 of the rules: nothing is charged, because the worker was sick or was replaced.
     Replaced,
-    /// Nobody: the loss of a node is counted for itself.
+    /// No attempt is charged, because node losses have their own count and limit.
     NodeLoss,
-    /// Nobody: it was given back.
+    /// Nothing is charged, for example because the message was returned.
     Nobody,
 }
 
 /// A message that is set aside until an operator redrives or purges it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
-    /// What was sent.
+    /// The payload and its metadata.
     pub content: Content,
-    /// What it went through.
+    /// The failed attempts of the message.
     pub failure_record: Arc<FailureRecord>,
-    /// Why it is dead.
+    /// Why the message became a dead letter.
     pub kind: DeathKind,
-    /// The same in a sentence.
+    /// The reason as a sentence.
     pub why: String,
-    /// Since when, in cluster time.
+    /// When the message became a dead letter, in cluster time.
     pub at: Duration,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// When the message became a dead letter, in milliseconds since the Unix epoch.
     pub wall: u64,
-    /// The state of its key when it died.
+    /// The state of the message's key when it became a dead letter.
     #[serde(default, with = "added::LetterState")]
     pub state: Option<Payload>,
-    /// Whether the other messages of its key wait until it is redriven or purged.
+    /// Whether the other messages of the key wait until this dead letter is redriven or purged.
     #[serde(default, with = "added::LetterHoldsKey")]
     pub holds_key: bool,
 }
 
-/// What became of a message whose sender waits.
+/// The result of a message whose sender waits for a reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredReply {
-    /// Who gets it.
+    /// The sender, by the name in its certificate.
     pub to: NodeName,
     /// The worker's reply, or why there will be none.
     pub reply: Result<Option<Payload>, String>,
 }
 
-/// Who works on a mailbox.
+/// What a mailbox knows about one of its workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Worker {
-    /// Its run, from its *ready* to its end.
+    /// The current run, from the time at which it is ready until its end.
     pub run: Option<WorkerRun>,
-    /// Messages that it has done, in all its runs.
+    /// The number of messages that the worker has handled successfully, in all its runs.
     pub done: u64,
-    /// Before version 7 of the rules: the messages that it crashed on since its last success.
+    /// Before version 7 of the rules: the messages that the worker crashed on since its last success.
     pub streak: Vec<Strike>,
-    /// Before version 7 of the rules: whether these crashes made it sick.
+    /// Before version 7 of the rules: whether the crashes in `streak` have made the worker sick.
     pub sick: bool,
-    /// Before version 7 of the rules: the failures that it has reported since its last success.
+    /// Before version 7 of the rules: the failures that the worker has reported since its last success.
     #[serde(default, with = "added::WorkerFailures")]
     pub failures: Option<Arc<Failures>>,
-    /// Its failures and crashes since its last success.
+    /// The worker's failures and crashes since its last success.
     #[serde(default, with = "added::WorkerSetbacks")]
     pub setbacks: Option<Arc<Setbacks>>,
-    /// It has died without starting a message, and gets none until a run has lasted a second.
+    /// Set if the worker has died without starting a message. It then gets none until a run has lasted a second.
     #[serde(default, with = "added::WorkerQuiet")]
     pub quiet: Option<Arc<Quiet>>,
 }
@@ -390,75 +397,77 @@ pub struct Worker {
 /// A run that is ready for messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerRun {
-    /// Its number.
+    /// The number of the run.
     pub incarnation: Incarnation,
-    /// Where it runs.
+    /// The node of the run.
     pub node: NodeName,
-    /// Under which session of that node.
+    /// The session of that node.
     pub session: SessionId,
-    /// What it said that it is ready for.
+    /// The settings that the worker declared when it became ready, such as its prefetch.
     pub readiness: Readiness,
-    /// It is being stopped, or its node goes: it gets nothing more.
+    /// Whether the run is being stopped or its node is shutting down. It then gets no further messages.
     pub stopping: bool,
-    /// It holds suspects, and gets nothing beside them.
+    /// Whether the run holds messages that must be tried in isolation. It gets no others until it has settled them.
     pub alone: bool,
-    /// Whether it has done a message.
+    /// Whether the run has handled a message successfully.
     pub succeeded: bool,
-    /// How quickly it settles.
+    /// How quickly the run settles messages.
     pub pace: Pace,
-    /// The numbers of the messages that it holds, by the number of the delivery.
+    /// The numbers of the messages that the run holds, by delivery number.
     pub held: OrdMap<u64, u64>,
-    /// Whether it has reported a message as done or as failed.
+    /// Whether the run has reported a message as done or as failed.
     #[serde(default, with = "added::RunHasHandled")]
     pub has_handled: bool,
 }
 
-/// A message that a worker crashed on. It stays one where the message is done by another worker, or is dead.
+/// Before version 7 of the rules: a message that a worker crashed on. The entry stays even if another worker finishes
+/// the message, or if it becomes a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Strike {
-    /// Its number.
+    /// The number of the message.
     pub message: u64,
-    /// Its life then: a later one owes nothing for it.
+    /// The life of the message at the time of the crash. The crash is not charged after a redrive.
     pub life: u32,
-    /// How often, less the crashes of which it is said who pays.
+    /// The number of crashes for which it is still undecided whether the message or the worker is charged.
     pub crashes: u32,
 }
 
-/// A crash on several messages at once: each is delivered alone. Who dies alone did it; if none does, the worker did.
+/// Before version 7 of the rules: a crash on several messages at once. Each of them is then delivered alone. A message
+/// that crashes a worker alone is the culprit. If none does, the worker was at fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accusation {
     /// The worker that crashed.
     pub worker: Path,
-    /// Its crash.
+    /// The cause of the crash.
     pub cause: Arc<CauseChain>,
-    /// The messages that have not been alone with a worker since.
+    /// The messages that have not been retried alone yet.
     pub open: BTreeSet<u64>,
-    /// Whether one of them is known to have done it, or cannot be tried any more.
+    /// Whether one of the messages is known to be the culprit, or can no longer be retried.
     pub explained: bool,
 }
 
-/// A message held by a runner, as its session has it.
+/// A message that a runner holds, as recorded in the runner's session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// Its mailbox.
+    /// The mailbox of the message.
     pub mailbox: Path,
-    /// Its number there.
+    /// The number of the message in its mailbox.
     pub message: u64,
-    /// The worker it is for.
+    /// The worker that gets the message.
     pub worker: Path,
-    /// The run it is for.
+    /// The run of that worker.
     pub incarnation: Incarnation,
-    /// When it was delivered, in milliseconds since the Unix epoch.
+    /// When the message was delivered, in milliseconds since the Unix epoch.
     pub began: u64,
-    /// The same in cluster time.
+    /// When the message was delivered, in cluster time.
     pub at: Duration,
-    /// The node only has to return it, which shows that the node is alive. The real delivery follows.
+    /// Whether this is a probe, which the node returns at once to show that it is alive. The real delivery follows.
     #[serde(default, with = "added::DeliveryIsProbe")]
     pub is_probe: bool,
 }
 
 impl FailureRecord {
-    /// What its evidence counts against bounds of bytes.
+    /// The bytes that the recorded attempts count against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
         self.attempts.iter().map(|attempt| attempt.weight()).sum()
     }
@@ -472,29 +481,29 @@ impl Attempt {
 }
 
 impl Message {
-    /// What it counts against bounds of bytes.
+    /// The bytes that the message counts against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
         self.content.weight() + self.failure_record.as_ref().map_or(0, |failure_record| failure_record.weight())
     }
 
-    /// Its life, from 1.
+    /// The number of the message's current life. It begins at 1, and each redrive adds one.
     pub fn life(&self) -> u32 {
         self.failure_record.as_ref().map_or(1, |failure_record| failure_record.life)
     }
 
-    /// Attempts of this life that it was charged with.
+    /// The number of attempts in this life that were charged to the message.
     pub fn charged(&self) -> u32 {
         self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged)
     }
 
-    /// Attempts of this life, those included that are charged once a worker turns out to be well.
+    /// The number of charged attempts in this life, plus those that will be charged unless the worker was at fault.
     pub fn counted(&self) -> u32 {
         self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
     }
 }
 
 impl DeadLetter {
-    /// What it counts against bounds of bytes.
+    /// The bytes that the dead letter counts against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
         let state = self.state.as_ref().map_or(0, Payload::len);
         self.content.weight() + self.failure_record.weight() + (self.why.len() + state) as u64
@@ -502,76 +511,78 @@ impl DeadLetter {
 }
 
 impl Mailbox {
-    /// Messages that workers hold.
+    /// The number of messages that workers hold.
     pub fn in_flight(&self) -> u64 {
         self.messages.len() as u64 - self.waiting()
     }
 
-    /// Messages that wait, those in a delay or for a verdict included.
+    /// The number of messages in all queues, including those that wait behind another message of their key.
     pub fn waiting(&self) -> u64 {
         let Queues { fresh, again, risky, suspects, delayed, undecided, culprits, .. } = &self.queues;
         let at_once = fresh.len() + again.len() + risky.len() + suspects.len() + culprits.len();
         (at_once + delayed.len() + undecided.len()) as u64 + self.keys.behind
     }
 
-    /// What counts against `max_messages`.
+    /// The number of messages that count against `max_messages`. This includes dead letters and scheduled messages.
     pub fn count(&self) -> u64 {
         (self.messages.len() + self.dead.len()) as u64 + self.scheduled.count()
     }
 
-    /// Whether it is closed, and everything in it is to be forgotten.
+    /// Whether the mailbox is closed, and all its content is to be deleted.
     pub fn is_being_purged(&self) -> bool {
         self.closed == Some(Leftover::Purge)
     }
 
-    /// Whether nothing is left that anybody could ask for.
+    /// Whether the mailbox has no messages, dead letters or states of keys left.
     pub fn is_empty(&self) -> bool {
         self.count() == 0 && self.keys.states.is_empty()
     }
 }
 
 impl Worker {
-    /// The number of different messages on which it has failed or crashed in a row. The count stops once it is sick.
+    /// The number of different messages on which the worker has failed or crashed in a row. The count stops once it is
+    /// sick.
     pub fn different(&self) -> usize {
         let legacy = || self.streak.iter().map(|strike| strike.message).collect::<BTreeSet<_>>().len();
         self.setbacks.as_ref().map_or_else(legacy, |setbacks| setbacks.messages.len())
     }
 
-    /// Whether it has failed or crashed on `suspect_after` different messages in a row.
+    /// Whether the worker has failed or crashed on `suspect_after` different messages in a row.
     pub fn is_sick(&self) -> bool {
         self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick) || self.sick || self.failing().is_some()
     }
 
-    /// Whether it belongs into [`Mailbox::watched`].
+    /// Whether the worker belongs in [`Mailbox::watched`].
     pub fn is_watched(&self) -> bool {
         self.quiet.is_some() || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick)
     }
 
-    /// Whether it is ready and is not being stopped.
+    /// Whether the worker is ready and is not being stopped.
     pub fn is_ready(&self) -> bool {
         self.run.as_ref().is_some_and(|run| !run.stopping)
     }
 
-    /// Whether it must get no message right now, because of its failures or crashes.
+    /// Whether the worker must get no message right now, because of its failures or crashes.
     pub fn is_paused(&self) -> bool {
         self.quiet.is_some()
             || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.paused_until.is_some())
             || self.failing().is_some_and(|failures| failures.paused_until.is_some())
     }
 
-    /// How often it crashed on a message without anybody who paid, since it last succeeded; `None` where it never did.
+    /// The worker's crashes on this message that are not charged yet. It is `None` if the worker has not crashed on the
+    /// message since its last success.
     pub fn crashes_on(&self, message: u64, life: u32) -> Option<u32> {
         let strike = self.streak.iter().find(|strike| (strike.message, strike.life) == (message, life));
         strike.map(|strike| strike.crashes)
     }
 
-    /// Whether it is ready, not being stopped, and under no suspicion.
+    /// Whether the worker is ready, is not being stopped, and is not suspected of being faulty.
     pub fn is_well(&self) -> bool {
         let is_in_doubt = self.setbacks.is_some() || self.quiet.is_some();
         self.is_ready() && !is_in_doubt && self.streak.is_empty() && self.failing().is_none()
     }
 
-    /// Messages that it holds.
+    /// The number of messages that the worker holds.
     pub fn held(&self) -> u64 {
         self.run.as_ref().map_or(0, |run| run.held.len() as u64)
     }
@@ -583,7 +594,7 @@ impl Cluster {
         self.mail.get(path).map(Arc::as_ref)
     }
 
-    /// The mailbox that the worker at `path` is fed from: its pool's, or its own.
+    /// The mailbox from which a worker gets its messages: that of its pool, or its own.
     pub fn mailbox_of(&self, worker: &Path) -> Option<Path> {
         self.process(worker)?.spec.mailbox.as_ref()?;
         match worker.parent() {
@@ -593,63 +604,63 @@ impl Cluster {
     }
 }
 
-/// What a sweep does, in the order in which they are done where there are several.
+/// A bulk operation on a mailbox. If several are pending, they run in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Chore {
-    /// Messages that wait are purged.
+    /// The waiting messages are purged.
     PurgeWaiting,
-    /// A limit of attempts or losses is another one: messages that wait are looked at again.
+    /// The waiting messages are checked again, because the limit on attempts or node losses has changed.
     Review,
-    /// The mailbox is closed, and what waits is kept as dead letters.
+    /// The mailbox is closed, and its waiting messages become dead letters.
     SetAside,
     /// Dead letters are purged, with their mailbox.
     PurgeDead,
     /// Scheduled messages are deleted.
     CancelScheduled,
-    /// The mailbox is closed, and its scheduled messages are kept as dead letters.
+    /// The mailbox is closed, and its scheduled messages become dead letters.
     SetAsideScheduled,
     /// The states of all keys are deleted.
     DeleteStates,
 }
 
-/// How far a sweep is.
+/// The progress of a bulk operation on a mailbox, which may take several steps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sweep {
-    /// Messages up to this number were looked at.
+    /// The number of the last message that was visited.
     pub after: u64,
-    /// The last number that is looked at.
+    /// The highest message number that the operation covers.
     pub upto: u64,
-    /// Messages to which something was done.
+    /// The number of messages or states that the operation has affected so far.
     pub count: u64,
 }
 
-/// The failures of a worker since its last success.
+/// Before version 7 of the rules: the failures of a worker since its last success.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {
     /// The messages that failed, except those that were already known to be bad.
     pub messages: BTreeSet<u64>,
     /// The message that failed last.
     pub last: u64,
-    /// Whether they were so many that the worker is sick.
+    /// Whether so many messages have failed that the worker is sick.
     pub sick: bool,
-    /// Whether an event has said so.
+    /// Whether an event has reported the sickness.
     pub announced: bool,
-    /// The number of pauses so far.
+    /// The number of times that deliveries to the worker have been paused.
     pub pauses: u32,
     /// The end of the current pause.
     pub paused_until: Option<Duration>,
 }
 
-/// What a mailbox has reported lately.
+/// The state that limits how often a mailbox adds events about dead letters and sick workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventThrottle {
     /// The number of events about dead letters since the last reset.
     pub events: u32,
-    /// The earliest time for the next one.
+    /// The earliest time for the next event about dead letters.
     pub next: Duration,
-    /// Dead letters that no event has reported yet.
+    /// The number of dead letters that no event has reported yet.
     pub unreported: u64,
-    /// The description of the last of them.
+    /// The description of the last unreported dead letter.
     pub last: String,
     /// The earliest time for the next event about a worker that may be sick only for a moment.
     pub next_sick: Duration,

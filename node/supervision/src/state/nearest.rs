@@ -4,8 +4,8 @@ use pando_protocol::ids::Path;
 
 use crate::state::cluster::Cluster;
 
-/// The known path that somebody who typed `path` may have meant: one of the same last name elsewhere, or a sibling whose name is
-/// a slip of the finger away. `None` where nothing looks alike.
+/// The existing path that a user may have meant by `path`: a member with the same name elsewhere, or a sibling whose
+/// name differs by a typo. It is `None` if no path is similar.
 pub fn nearest(cluster: &Cluster, path: &Path) -> Option<Path> {
     let (above, name) = split(path);
     let common = |known: &Path| known.as_str().bytes().zip(path.as_str().bytes()).take_while(|(a, b)| a == b).count();
@@ -24,12 +24,12 @@ fn split(path: &Path) -> (&str, &str) {
     path.as_str().rsplit_once('/').unwrap_or(("", path.as_str()))
 }
 
-/// In a short word two slips make another word.
+/// The number of typos to tolerate. A short name gets only one, because two would turn it into a different word.
 fn allowed(name: &str) -> usize {
     if name.len() < 5 { 1 } else { 2 }
 }
 
-/// Whether at most `slips` letters are wrong, missing, too many or exchanged with their neighbour.
+/// Whether at most `slips` letters are wrong, missing, extra or swapped with their neighbour.
 fn is_within_slips(one: &[u8], other: &[u8], slips: usize) -> bool {
     let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
     let (one, other) = (&one[same..], &other[same..]);

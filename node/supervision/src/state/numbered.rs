@@ -1,5 +1,5 @@
-//! What is known by numbers that are given one after the other, and mostly goes in that order: it takes little more room than what is
-//! in it. A clone costs nothing, and shares what neither of the two changes afterwards.
+//! A map and a set for consecutive numbers that are mostly removed in order, such as message numbers. They need little
+//! memory beyond their content. A clone is cheap, and shares all parts that neither copy changes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,78 +9,79 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-/// Numbers that stand together. One change copies as many where a clone has them, too.
+/// The number of consecutive keys in one block. A change copies the whole block if a clone shares it.
 const BLOCK: usize = 16;
 
-/// Values by such numbers: like an ordered map, without its half-filled nodes.
+/// An ordered map with mostly consecutive keys. It avoids the half-filled nodes of a general ordered map.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, T>", into = "BTreeMap<u64, T>")]
 #[serde(bound(serialize = "T: Clone + Serialize", deserialize = "T: Clone + Deserialize<'de>"))]
 pub struct NumberMap<T> {
-    /// None of them is empty.
+    /// The blocks, by key divided by [`BLOCK`]. No block is empty.
     blocks: OrdMap<u64, Arc<[Option<T>; BLOCK]>>,
     len: usize,
 }
 
 impl<T> NumberMap<T> {
-    /// How many there are.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the map has no entries.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// What has this number.
+    /// The value for this number.
     pub fn get(&self, number: u64) -> Option<&T> {
         let (block, at) = place(number);
         self.blocks.get(&block)?[at].as_ref()
     }
 
-    /// Whether something has this number.
+    /// Whether the map has a value for this number.
     pub fn contains_key(&self, number: u64) -> bool {
         self.get(number).is_some()
     }
 
-    /// All with their numbers, in order.
+    /// All entries, in ascending order of their numbers.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
         self.blocks.iter().flat_map(|(block, values)| of_block(*block, values))
     }
 
-    /// The same from a number on.
+    /// The entries from a number on, in ascending order.
     pub fn range(&self, from: RangeFrom<u64>) -> impl Iterator<Item = (u64, &T)> {
         let first = from.start;
         let blocks = self.blocks.range(place(first).0..);
         blocks.flat_map(|(block, values)| of_block(*block, values)).skip_while(move |(number, _)| *number < first)
     }
 
-    /// Their numbers, in order.
+    /// All numbers in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = u64> {
         self.iter().map(|(number, _)| number)
     }
 
-    /// All in order.
+    /// All values, in ascending order of their numbers.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Whether the other one is known to be the same without a look at what is in it.
+    /// Whether both maps share their storage, which proves that they are equal without comparing entries.
     pub fn ptr_eq(&self, other: &Self) -> bool {
         self.blocks.ptr_eq(&other.blocks)
     }
 }
 
 impl<T: Clone> NumberMap<T> {
-    /// What has this number, to be changed.
+    /// The value for this number, for a change.
     pub fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         let (block, at) = place(number);
-        self.get(number)?; // Nothing is copied for what is not there.
+        // Check first, so that no shared block is copied for a missing entry.
+        self.get(number)?;
         Arc::make_mut(self.blocks.get_mut(&block)?)[at].as_mut()
     }
 
-    /// Gives a number this value; returns what had it.
+    /// Sets the value for a number, and returns the former value.
     pub fn insert(&mut self, number: u64, value: T) -> Option<T> {
         let (block, at) = place(number);
         let values = match self.blocks.get_mut(&block) {
@@ -92,7 +93,7 @@ impl<T: Clone> NumberMap<T> {
         before
     }
 
-    /// Takes out what has this number.
+    /// Removes and returns the value for this number.
     pub fn remove(&mut self, number: u64) -> Option<T> {
         let (block, at) = place(number);
         self.get(number)?;
@@ -105,7 +106,7 @@ impl<T: Clone> NumberMap<T> {
         value
     }
 
-    /// All with their numbers, in order, one block at a time.
+    /// Consumes the map one block at a time, and yields all entries in ascending order.
     pub fn into_each(self) -> impl Iterator<Item = (u64, T)> {
         self.blocks.into_iter().flat_map(|(block, values)| {
             let each = Arc::unwrap_or_clone(values).into_iter().zip(0..);
@@ -138,8 +139,7 @@ impl<T: fmt::Debug> fmt::Debug for NumberMap<T> {
 impl<T> Index<u64> for NumberMap<T> {
     type Output = T;
 
-    /// # Panics
-    /// Nothing has this number.
+    /// Panics if the map has no value for this number.
     fn index(&self, number: u64) -> &T {
         self.get(number).unwrap_or_else(|| panic!("nothing has the number {number}"))
     }
@@ -161,48 +161,48 @@ impl<T: Clone> From<NumberMap<T>> for BTreeMap<u64, T> {
     }
 }
 
-/// A set of such numbers: of those that follow each other only the first and the last are kept.
+/// A set of mostly consecutive numbers. It stores only the first and the last number of each range without a gap.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<u64>", into = "Vec<u64>")]
 pub struct NumberSet {
-    /// The last number of each row without a gap, by its first.
+    /// The last number of each range, by its first number.
     rows: OrdMap<u64, u64>,
     len: usize,
 }
 
 impl NumberSet {
-    /// How many there are.
+    /// The number of elements.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the set has no elements.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The least.
+    /// The lowest element.
     pub fn first(&self) -> Option<u64> {
         self.rows.get_min().map(|(first, _)| *first)
     }
 
-    /// The least that is greater than `number`.
+    /// The lowest element that is greater than `number`.
     pub fn first_after(&self, number: u64) -> Option<u64> {
         let has_next = self.rows.get_prev(&number).is_some_and(|(_, last)| *last > number);
         if has_next { Some(number + 1) } else { self.rows.get_next(&(number + 1)).map(|(first, _)| *first) }
     }
 
-    /// The greatest.
+    /// The highest element.
     pub fn last(&self) -> Option<u64> {
         self.rows.get_max().map(|(_, last)| *last)
     }
 
-    /// All in order.
+    /// All elements in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> {
         self.rows.iter().flat_map(|(first, last)| *first..=*last)
     }
 
-    /// Puts one in; says whether it was missing.
+    /// Adds a number. Returns whether it was missing.
     pub fn insert(&mut self, number: u64) -> bool {
         let before = self.row_up_to(number);
         if before.is_some_and(|(_, last)| last >= number) {
@@ -216,7 +216,7 @@ impl NumberSet {
         true
     }
 
-    /// Takes one out; says whether it was there.
+    /// Removes a number. Returns whether it was present.
     pub fn remove(&mut self, number: u64) -> bool {
         let Some((first, last)) = self.row_up_to(number).filter(|(_, last)| *last >= number) else { return false };
         if first == number {
@@ -231,7 +231,8 @@ impl NumberSet {
         true
     }
 
-    /// The last row that begins at or before `number`. A queue changes at its ends, which need no search.
+    /// The last range that begins at or before `number`. The two outer ranges are tried first, because a queue changes
+    /// at its ends.
     fn row_up_to(&self, number: u64) -> Option<(u64, u64)> {
         let at_end = self.rows.get_max().filter(|(first, _)| *first <= number);
         let at_start = || self.rows.get_min().filter(|(first, last)| (*first..=*last).contains(&number));

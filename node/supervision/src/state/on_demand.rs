@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::{Body, Cluster, Member};
 
-/// The values of the spawned children that have any. The children themselves share the spec of their template.
+/// The parameter values of the spawned children that have any. The children themselves share the spec of their
+/// template.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpawnedValues {
     /// The values of each child.
     pub of: OrdMap<Path, Arc<ParameterValues>>,
-    /// The memory that they take together. Derived from `of`.
+    /// The memory that all values take together. Derived from `of`.
     pub bytes: u64,
 }
 
@@ -39,7 +40,7 @@ impl SpawnedValues {
         self.bytes -= self.of.remove(child).map_or(0, |values| Self::weight(&values));
     }
 
-    /// The spec that the runner of a child gets.
+    /// The spec that the runner of a child gets: the template's spec with the child's parameter values filled in.
     pub(crate) fn fill_in(&self, child: &Path, spec: &Arc<ProcessSpec>) -> Arc<ProcessSpec> {
         let mut spec = spec.clone();
         if let Some(values) = self.of.get(child)
@@ -53,7 +54,7 @@ impl SpawnedValues {
     }
 }
 
-/// When each task counts as abandoned, by the root of its tree.
+/// The deadlines after which tasks count as abandoned. A task is identified by the root of its tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskDeadlines {
     /// The deadline of each task.
@@ -82,17 +83,17 @@ impl TaskDeadlines {
 }
 
 impl Member {
-    /// Whether it is a supervisor whose children are spawned.
+    /// Whether the member is a template, which is a supervisor whose children are spawned on demand.
     pub fn is_template(&self) -> bool {
         matches!(&self.body, Body::Supervisor(supervisor) if supervisor.max_children.is_some())
     }
 
-    /// Whether it is a spare worker of a pool.
+    /// Whether the member is a spare worker of a pool.
     pub fn is_spare(&self) -> bool {
         self.process().is_some_and(|process| process.is_spare)
     }
 
-    /// Whether it is the child of a template.
+    /// Whether the member was spawned from a template.
     pub fn is_spawned(&self) -> bool {
         matches!(&self.body, Body::Process(process) if process.spec.parameters().is_some())
     }
@@ -105,7 +106,8 @@ impl Cluster {
         children.filter(|id| self.member(&template.child(id)).is_some_and(|member| !member.removed))
     }
 
-    /// The supervisor that a pool or a template stands for. A template keeps the children that it has.
+    /// Expands a pool or a template into the spec of a supervisor. A template's children are those that it has spawned
+    /// so far.
     pub(crate) fn expanded(&self, path: &Path, child: &ChildSpec) -> Option<SupervisorSpec> {
         match child.template() {
             Some(_) => child.with_workers(self.spawned_below(path).cloned()),

@@ -33,7 +33,7 @@ impl PlacementQueue {
         self.waiting.insert((order, path));
     }
 
-    /// Takes a child or group out.
+    /// Removes a child or group from the queue.
     pub fn remove(&mut self, order: u64, path: &Path) {
         self.waiting.remove(&(order, path.clone()));
     }
@@ -66,7 +66,7 @@ impl PlacementQueue {
         self.retry.as_ref()
     }
 
-    /// Sets what a snapshot has stored of [`Self::retry`].
+    /// Restores [`Self::retry`] from a snapshot.
     pub(crate) fn load_retry(&mut self, retry: PlacementRetry) {
         self.retry = Some(retry);
     }
@@ -81,7 +81,7 @@ impl PlacementQueue {
         self.retry_from(now).drains = true;
     }
 
-    /// Notes that a delayed try was left out, so that it is made when the delay ends.
+    /// Notes that a try was skipped during the placement retry delay, so that it is made when the delay ends.
     pub(crate) fn skip_try(&mut self, now: Duration) {
         self.retry_from(now).skipped = true;
     }
@@ -99,7 +99,8 @@ impl PlacementQueue {
         self.paused_until.into_iter().chain(retry).min()
     }
 
-    /// Ends the pause and the delay if their time has come. Returns whether the queue needs an offer now.
+    /// Ends the pause and the placement retry delay if they have expired. Returns whether the queue needs an offer of
+    /// free slots now.
     pub(crate) fn wake(&mut self, now: Duration) -> bool {
         let needs_offer = self.next_offer().is_some_and(|at| at <= now);
         self.paused_until.take_if(|until| *until <= now);
@@ -125,7 +126,7 @@ impl FailedRequests {
         self.0.insert(requirements, reason);
     }
 
-    /// Forgets the failures of the children that this supervisor keeps together.
+    /// Forgets the failures of the children below this colocated supervisor.
     pub fn forget_colocated(&mut self, supervisor: &Path) {
         self.0.retain(|requirements, _| requirements.together.as_ref() != Some(supervisor));
     }

@@ -1,4 +1,4 @@
-//! What the keys `after` and `when_spent` say about one member.
+//! Evaluates the spec keys `after` and `when_spent` for one member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,8 @@ impl Cluster {
         self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    /// A spare worker of the old version has no part in the update. It needs what the old workers need.
+    /// The update entry of an old worker, if `path` is a spare worker of the same old version. Such a spare has no
+    /// entry of its own, and has the same dependencies as the old workers.
     fn part_of_old_spare(&self, path: &Path) -> Option<&Replacement> {
         if self.rollouts.processes().is_empty() {
             return None;
@@ -53,8 +54,9 @@ impl Cluster {
         self.dependencies(path).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    /// Whether the children that depend on this member may start. A pool needs one ready worker. Another supervisor needs
-    /// all its children except cron jobs. A process that has ended normally counts as ready, and a job only then.
+    /// Whether the children that depend on this member may start. A pool needs one ready worker. Any other supervisor
+    /// needs all its children except cron jobs. A process that has ended normally counts as ready. A job counts only
+    /// after it has succeeded.
     pub(crate) fn is_available(&self, path: &Path) -> bool {
         let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
         match &member.body {
@@ -85,8 +87,8 @@ impl Cluster {
         (run.stopping.is_none() && !run.fails_a_check() && !self.is_unreachable(run)).then_some(run)
     }
 
-    /// Whether a member fails alone: it has `when_spent = "hold"`, it runs a version that is still being rolled out, or
-    /// its pool is being restarted in turn.
+    /// Whether a member fails without escalating to its supervisor. That is so if it has `when_spent = "hold"`, if it
+    /// runs a version that is still being rolled out, or if its pool is being restarted one worker at a time.
     pub fn is_isolated(&self, path: &Path) -> bool {
         let policy = self.policies(path).and_then(|policies| nearest_policy(&policies.when_spent, path));
         let holds = matches!(policy, Some((_, WhenSpent::Hold)));
@@ -95,7 +97,8 @@ impl Cluster {
             || self.is_tried_by_a_restart(path)
     }
 
-    /// A restart may bring a broken secret, which must not cost the workers that still serve.
+    /// Whether the worker is a spare, or its pool is in a planned restart. A restart may pick up a broken secret, and
+    /// the resulting crashes must not stop the workers that still serve.
     fn is_tried_by_a_restart(&self, worker: &Path) -> bool {
         let turns = &self.index.turns;
         !turns.is_idle()

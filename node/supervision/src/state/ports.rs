@@ -10,7 +10,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::service::{ServiceRoute, ServiceTerms};
 use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreePolicies, TreeSpec, Work};
 
-/// The trees that have such ports. It is derived from their specs.
+/// The service ports and fixed ports of each tree that has any. This index is derived from the specs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PortIndex(OrdMap<TreeName, Arc<TreePorts>>);
 
@@ -38,12 +38,13 @@ impl PortIndex {
         self.0.values().flat_map(|tree| &tree.services)
     }
 
-    /// The terms that the specs set, with the ports of their services.
+    /// The port and the terms, such as the allowed clients, of each service whose spec sets terms.
     pub fn terms(&self) -> impl Iterator<Item = &(u16, ServiceTerms)> {
         self.0.values().flat_map(|tree| &tree.terms)
     }
 
-    /// Refuses a spec that would give a service port a second use.
+    /// Refuses a spec if a service port would clash with another service or a fixed port, or if there would be too many
+    /// services.
     pub fn refuse_conflicts(&self, spec: &TreeSpec) -> Result<(), Rejection> {
         let Some(new) = TreePorts::of(spec) else { return Ok(()) };
         let others = self.0.iter().filter(|(name, _)| **name != spec.name).map(|(_, ports)| ports.as_ref());

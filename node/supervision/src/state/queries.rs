@@ -1,4 +1,4 @@
-//! Questions about one member or node that several subjects ask.
+//! Queries about one member or node that several groups of rules share.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
@@ -7,8 +7,9 @@ use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, Node, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
 };
 
-/// Whether it runs, or will: neither it nor a supervisor above was stopped by an operator, is being removed, or has ended for
-/// good. One that ended starts again where the supervisor above it does.
+/// Whether a member runs or will run. Neither it nor a supervisor above it may be stopped by an operator, removed, or
+/// ended for good. An ended member still counts if its supervisor is not up, because it starts again with that
+/// supervisor.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule | DownReason::Failed));
@@ -20,13 +21,14 @@ fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
     path.parent().and_then(|parent| cluster.supervisor(&parent)).is_some_and(Supervisor::is_up)
 }
 
-/// Whether a process has a run that no other follows: it is temporary, and nobody asked for it to run again.
+/// Whether the current run of a process is its last, because the process is temporary and no restart or update was
+/// requested.
 pub(crate) fn has_its_last_run(cluster: &Cluster, path: &Path) -> bool {
     let runs_again = |run: &Run| matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
     is_temporary(cluster, path) && cluster.run(path).is_some_and(|run| !runs_again(run))
 }
 
-/// Whether a run goes on, or ends to start again where it is.
+/// Whether a run with this stop reason stays on its node, because it either continues or restarts there.
 pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
     match stopping {
         None | Some(StopReason::Group | StopReason::Restart | StopReason::Update | StopReason::Disconnect) => true,
@@ -43,7 +45,7 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
     }
 }
 
-/// Whether a member is to run on: it and all supervisors above it are neither stopped nor stopping.
+/// Whether a member keeps running: neither it nor a supervisor above it is stopped, stopping or being removed.
 pub(crate) fn goes_on(cluster: &Cluster, path: &Path) -> bool {
     let is_up = |member: &Member| !matches!(&member.body, Body::Supervisor(own) if !own.is_up());
     holds_up_to_the_root(cluster, path, |member| !member.is_held() && !member.removed && is_up(member))
@@ -58,7 +60,7 @@ pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
     cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary)
 }
 
-/// Whether an operator stopped a member, or one above it, or it is being removed.
+/// Whether this member or a supervisor above it is missing, is being removed, or was stopped by an operator.
 pub fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
     !holds_up_to_the_root(cluster, path, |member| !member.is_held() && !member.removed)
 }
@@ -67,7 +69,7 @@ pub(crate) fn is_finished(member: &Member) -> bool {
     is_down_for(member, DownReason::Finished)
 }
 
-/// Whether a member waits for nothing but its turn.
+/// Whether a member is down only because its supervisor has not started it yet.
 pub fn is_startable(cluster: &Cluster, path: &Path) -> bool {
     cluster
         .member(path)
@@ -78,7 +80,8 @@ pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
     member.down_reason() == Some(reason)
 }
 
-/// Whether the members after this one may start: it is ready, all below it is, or it is down on purpose.
+/// Whether the later members of a group may start. This member must be ready with everything below it, or be down on
+/// purpose.
 pub fn is_settled(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return true };
     match &member.body {
@@ -97,12 +100,12 @@ pub(crate) fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
     cluster.nodes.get(node).is_some_and(|node| node.drained)
 }
 
-/// The slots that are neither taken nor kept for somebody.
+/// The slots of a node that neither a run nor a reservation takes.
 pub fn free(node: &Node) -> u64 {
     u64::from(node.slots).saturating_sub(used(node))
 }
 
-/// The slots that are taken. Children of an older session of the node may still run and take room of it too.
+/// The slots that runs and reservations take. This includes older sessions of the node, whose children may still run.
 pub(crate) fn used(node: &Node) -> u64 {
     node.sessions.values().map(|session| u64::from(session.used)).sum()
 }

@@ -1,4 +1,5 @@
-//! What one client was answered, by the numbers of its requests: they come nearly in order, and go in order.
+//! The replies to one client, by the sequence numbers of its requests. They are added nearly in order and dropped in
+//! order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Outcome;
 
-/// Replies by the numbers of their requests, in order.
+/// Replies, sorted by the sequence numbers of their requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientReplies(VecDeque<(u64, Arc<Outcome>)>);
 
 impl ClientReplies {
-    /// How many there are.
+    /// The number of replies.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no replies.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -27,22 +28,22 @@ impl ClientReplies {
         self.0.get(self.place(sequence).ok()?).map(|(_, reply)| reply)
     }
 
-    /// The least number.
+    /// The lowest sequence number.
     pub fn first(&self) -> Option<u64> {
         self.0.front().map(|(sequence, _)| *sequence)
     }
 
-    /// The greatest number.
+    /// The highest sequence number.
     pub fn last(&self) -> Option<u64> {
         self.0.back().map(|(sequence, _)| *sequence)
     }
 
-    /// All with their numbers, in order.
+    /// All replies with their sequence numbers, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Arc<Outcome>)> {
         self.0.iter().map(|(sequence, reply)| (*sequence, reply))
     }
 
-    /// Puts one in.
+    /// Adds or replaces the reply for a sequence number.
     pub fn insert(&mut self, sequence: u64, reply: Arc<Outcome>) {
         match self.place(sequence) {
             Ok(at) => self.0[at].1 = reply,
@@ -50,14 +51,14 @@ impl ClientReplies {
         }
     }
 
-    /// Takes out the one with the least number.
+    /// Removes and returns the reply with the lowest sequence number.
     pub fn remove_first(&mut self) -> Option<Arc<Outcome>> {
         self.0.pop_front().map(|(_, reply)| reply)
     }
 
-    /// Where a number stands, or would.
+    /// The position of a sequence number, or else the position at which to insert it.
     fn place(&self, sequence: u64) -> Result<usize, usize> {
-        // The newest request is the one that is usually asked for.
+        // Most lookups are for a new request, which needs no search.
         if self.last() < Some(sequence) {
             return Err(self.0.len());
         }

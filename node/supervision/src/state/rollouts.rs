@@ -16,7 +16,7 @@ use crate::state::subtree::entries_within;
 pub struct Rollouts {
     scopes: OrdMap<Path, Rollout>,
     processes: OrdMap<Path, Replacement>,
-    /// The processes of each scope by their stage. Derived from `processes`.
+    /// The processes of each update by their stage. Derived from `processes`.
     queues: OrdMap<Path, RolloutQueues>,
     /// Derived from `scopes`.
     timers: OrdSet<(Duration, Path)>,
@@ -25,28 +25,28 @@ pub struct Rollouts {
 /// One rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Its pace. A revert keeps the pace of the spec that it takes back.
+    /// The pace of the update. A revert keeps the pace of the spec that it undoes.
     pub policy: UpdatePolicy,
-    /// Whether it restores an earlier spec. Such an update is never reverted automatically.
+    /// Whether the update restores an earlier spec. Such an update is never reverted automatically.
     pub is_revert: bool,
-    /// Why it has halted.
+    /// Why the update has halted, if it has.
     pub halted: Option<String>,
-    /// When it has to be looked at again.
+    /// The cluster time at which the rules must check the update again.
     pub wake: Option<Duration>,
 }
 
-/// The part of one process in a rolling update.
+/// The state of one process in a rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
-    /// The scope of the update.
+    /// The member whose key `update` governs this update.
     pub scope: Path,
     /// The position of the process in its tree.
     pub order: u32,
-    /// How far it is.
+    /// The progress of the replacement.
     pub stage: ReplacementStage,
-    /// How often it has crashed after it had passed.
+    /// The number of times that the process has crashed after it had passed its trial.
     pub relapses: u32,
-    /// The run of the old version while it stops. The time of the trial begins at its end.
+    /// The run of the old version while it stops. The trial period begins when that run ends.
     #[serde(default, with = "added::ReplacedRun")]
     pub old_run: Option<Incarnation>,
     /// How many runs of the new version have ended in a row before they were ready.
@@ -58,36 +58,36 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// The part of a process that has not failed in any way yet.
+    /// The entry for a process that has not failed in any way yet.
     pub fn new(scope: Path, order: u32, stage: ReplacementStage) -> Self {
         Self { scope, order, stage, relapses: 0, old_run: None, unready_runs: 0, excused: BTreeSet::new() }
     }
 }
 
-/// How far the replacement of one process is.
+/// The progress of one process in a rolling update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacementStage {
-    /// It keeps its old spec, also if it restarts.
+    /// The process keeps its old spec, even if it restarts.
     Outdated {
-        /// Whether it is down anyway. It then goes first.
+        /// Whether the process is down anyway. It is then replaced first.
         is_down: bool,
-        /// Whether its old spec has been reverted, or comes from an update that never finished.
+        /// Whether the old spec has been reverted, or comes from an update that never finished.
         is_unproven: bool,
     },
-    /// It has the new spec, and has not been healthy for long enough.
+    /// The process has the new spec, but has not been healthy for long enough.
     OnTrial {
-        /// When the update fails.
+        /// The cluster time at which the update fails if the process has not passed.
         deadline: Duration,
-        /// The run that is healthy, and when it passes if it stays so.
+        /// The healthy run, and the cluster time at which it passes if it stays healthy.
         passes: Option<(Incarnation, Duration)>,
     },
-    /// It has been healthy for long enough, or it is not meant to run.
+    /// The process has been healthy for long enough, or is not meant to run.
     Passed,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RolloutQueues {
-    /// The outdated processes in the order of their turns.
+    /// The outdated processes, in the order in which they are replaced.
     pub outdated: OrdSet<(bool, u32, Path)>,
     /// The processes on trial, by the time at which they pass or fail.
     pub on_trial: OrdSet<(Duration, Path)>,
@@ -129,7 +129,7 @@ impl Rollouts {
         &self.processes
     }
 
-    /// The processes of each scope by their stage.
+    /// The processes of each update by their stage. The key is the member that has the key `update`.
     pub(crate) fn queues(&self) -> &OrdMap<Path, RolloutQueues> {
         &self.queues
     }
@@ -139,7 +139,7 @@ impl Rollouts {
         &self.timers
     }
 
-    /// How far a process is, if an update covers it.
+    /// The stage of a process, if an update covers it.
     pub fn stage(&self, path: &Path) -> Option<ReplacementStage> {
         self.processes.get(path).map(|replacement| replacement.stage)
     }
@@ -169,7 +169,7 @@ impl Rollouts {
         }
     }
 
-    /// Takes a process out of its update, and returns the scope of that update.
+    /// Removes a process from its update. Returns the update's scope, which is the member that has the key `update`.
     pub(crate) fn remove_process(&mut self, path: &Path) -> Option<Path> {
         let replacement = self.processes.remove(path)?;
         self.queues.get_mut(&replacement.scope)?.toggle(path.clone(), &replacement);

@@ -4,22 +4,23 @@ use std::time::Duration;
 
 use pando_protocol::cause::Exit;
 
-/// Most bytes that are kept of why something could not be started or how a node was lost.
+/// The maximum length, in bytes, of the stored reason for a failed start or a node loss.
 pub const MAX_WHY: usize = 512;
 
 /// Why a run is over.
 pub(crate) enum RunEnd {
-    /// Its runner reported the exit.
+    /// The runner has reported the exit.
     Exited {
-        /// How it ended.
+        /// How the process ended.
         exit: Exit,
-        /// The hands that a worker had started and not settled.
+        /// The numbers of the deliveries that a worker had started and not settled.
         started: Vec<u64>,
     },
-    /// Its runner promised that it never started and never will.
+    /// The runner has promised that the run never started and never will.
     NeverStarted,
-    /// It was stopped with its node, which proves that later. The child is not placed again before `brake` from now.
+    /// The node stopped the run when it shut down, and proved that later. The child is not placed again for
+    /// `start_delay`.
     Stopped { start_delay: Duration },
-    /// Its session is over. The child is not placed again before `brake` from now.
+    /// The run's session is over. The child is not placed again for `start_delay`.
     Lost { how: String, start_delay: Duration },
 }

@@ -17,7 +17,7 @@ pub struct ScheduledMail {
     pub messages: OrdMap<u64, (u64, Content)>,
     /// The due time and the number of each message.
     pub by_time: OrdSet<(u64, u64)>,
-    /// The time under which the mailbox stands in [`Timetable::mailboxes`].
+    /// The time of the mailbox's entry in [`Timetable::mailboxes`].
     pub(crate) timer: Option<u64>,
 }
 
@@ -42,40 +42,41 @@ impl ScheduledMail {
 /// Identifies a schedule across specs. A new payload or position in the list leaves it the same schedule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ScheduleId {
-    /// Its mailbox, or its job.
+    /// The path of the mailbox or job that the schedule belongs to.
     pub mailbox: Path,
-    /// Its expression.
+    /// The cron expression.
     pub cron: Arc<str>,
-    /// Its time zone.
+    /// The time zone.
     pub zone: Arc<str>,
     /// How many schedules before it have the same mailbox, expression and zone.
     pub twin: u32,
-    /// Whether it starts a job. A closed mailbox may have the same path as a job.
+    /// Whether the schedule starts a job. This is needed because a closed mailbox may have the same path as a job.
     #[serde(default, with = "added::JobSchedule")]
     pub is_of_job: bool,
 }
 
-/// A cron schedule and how far it has come.
+/// A cron schedule and its progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// What the spec says.
+    /// The settings of the schedule.
     pub spec: ScheduleSpec,
-    /// Where it stands in time.
+    /// The times that have been handled, and the next one.
     pub position: SchedulePosition,
-    /// The time and the number of its last message.
+    /// The time and the number of the last message that the schedule sent.
     pub last: Option<(u64, u64)>,
-    /// Whether its last time was skipped because the mailbox was full.
+    /// Whether the last scheduled time was skipped because the mailbox was full.
     pub lacks_room: bool,
 }
 
-/// Where a schedule stands in time.
+/// The progress of a schedule: the times that have been handled, and the next one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulePosition {
     /// All times up to this one have been dealt with.
     pub handled: u64,
-    /// The first time after that.
+    /// The first scheduled time after `handled`.
     pub next: NextTime,
-    /// When the leader last failed to compute `next`, or 0. The times since `handled` are still owed.
+    /// When the leader last failed to compute `next`, or 0. The scheduled times after `handled` still have to be
+    /// handled.
     #[serde(default, with = "added::PlanFailedAt")]
     pub failed_at: u64,
 }
@@ -83,15 +84,16 @@ pub struct SchedulePosition {
 /// The next time of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NextTime {
-    /// The leader has yet to compute it.
+    /// The leader has yet to compute the time.
     Unplanned,
-    /// It is known.
+    /// The schedule is next due at this time.
     At(u64),
-    /// The leader could not compute it, for this reason. It tries again after [`RETRY_MILLIS`].
+    /// The leader could not compute the time, for this reason. It tries again after [`RETRY_MILLIS`].
     Failed(String),
 }
 
-/// A schedule that cannot be planned is tried once a minute, because another leader may know its zone.
+/// The wait before the leader tries again to compute a next time. A retry can help, because a new leader may know the
+/// time zone.
 pub const RETRY_MILLIS: u64 = 60_000;
 
 impl SchedulePosition {
@@ -100,7 +102,7 @@ impl SchedulePosition {
         self.handled.max(self.failed_at)
     }
 
-    /// When the leader has to look at the schedule.
+    /// When the leader has to check the schedule next.
     fn due(&self) -> u64 {
         match self.next {
             NextTime::Unplanned => 0,
@@ -115,11 +117,11 @@ impl SchedulePosition {
 pub struct Timetable {
     /// All cron schedules.
     pub schedules: OrdMap<ScheduleId, Arc<Schedule>>,
-    /// The schedules by when the leader has to look at them.
+    /// The schedules, ordered by when the leader has to check them next.
     pub by_due: OrdSet<(u64, ScheduleId)>,
     /// The schedules by [`SchedulePosition::latest`]. This finds those that a wrong clock has moved ahead.
     pub by_handled: OrdSet<(u64, ScheduleId)>,
-    /// The mailboxes by their first scheduled message.
+    /// The mailboxes, ordered by the due time of their first scheduled message.
     pub mailboxes: OrdSet<(u64, Path)>,
 }
 
@@ -165,8 +167,8 @@ impl Timetable {
         self.by_handled.remove(&(old.position.latest(), id.clone()));
     }
 
-    /// Updates the entry of a mailbox. It has none during a sweep, so that no message escapes a cancellation or gets
-    /// into a purge that was not meant for it.
+    /// Updates the entry of a mailbox in `mailboxes`. A mailbox has none during a bulk operation, so no message becomes
+    /// due then. Otherwise a message could escape a cancellation, or be caught by a purge that was not meant for it.
     pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
         let new = mailbox.scheduled.by_time.get_min().map(|(due, _)| *due).filter(|_| mailbox.sweeps.is_empty());
         let old = std::mem::replace(&mut mailbox.scheduled.timer, new);
@@ -180,23 +182,23 @@ impl Timetable {
     }
 }
 
-/// The leader's decision to move a schedule on.
+/// The leader's decision to advance a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleStep {
-    /// The schedule.
+    /// The schedule to advance.
     pub id: ScheduleId,
-    /// The step applies only if the schedule still stands here, so no time can fire twice.
+    /// The expected position. The step applies only if the schedule still has it, so no time can fire twice.
     pub from: SchedulePosition,
-    /// Where it stands afterwards.
+    /// The position after the step.
     pub to: SchedulePosition,
-    /// Why it moves.
+    /// Why the schedule advances.
     pub reason: StepReason,
 }
 
-/// Why a schedule moves on.
+/// Why a schedule advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepReason {
-    /// It had no next time.
+    /// The schedule had no next time, so the leader has tried to compute one.
     Planned,
     /// This time has come.
     Due(u64),

@@ -1,5 +1,5 @@
-//! Equal specs stand in memory once: those of siblings, and what a tree says beside what its members run by. Ten thousand children that
-//! run the same would need 10 MB to say it.
+//! Makes equal process specs share one allocation, between siblings and between a tree's spec and its members.
+//! Otherwise ten thousand equal children would need 10 MB.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use pando_protocol::spec::{ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 use crate::state::cluster::{Body, Cluster, Member};
 
-/// Has a tree use the specs that its members have, and those of its children one where neighbours are equal.
+/// Makes each process spec in `tree` point to an equal one of its existing member or of the previous sibling.
 pub(crate) fn share(tree: &mut TreeSpec, cluster: &Cluster) {
     share_below(&Path::root(&tree.name), &mut tree.root, cluster);
 }
@@ -30,7 +30,7 @@ fn share_below(at: &Path, supervisor: &mut SupervisorSpec, cluster: &Cluster) {
     }
 }
 
-/// The same for a member that is read back, after another.
+/// Makes a member from a snapshot share the spec of the previously loaded process, if both specs are equal.
 pub(crate) fn share_with(neighbour: &mut Option<Arc<ProcessSpec>>, member: &mut Arc<Member>) {
     if let Body::Process(process) = &mut Arc::make_mut(member).body {
         use_one_of(&mut process.spec, [neighbour.as_ref()]);

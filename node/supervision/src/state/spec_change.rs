@@ -13,7 +13,7 @@ pub(crate) struct Compared {
     pub keys: Vec<String>,
 }
 
-/// What the spec that is being applied means for single members.
+/// The exceptions for single members while a new spec is applied.
 #[derive(Default)]
 pub(crate) struct SpecChange {
     /// The added members that must wait until the removed ones have ended.
@@ -29,7 +29,7 @@ impl SpecChange {
         self.kept_back = kept_back;
     }
 
-    /// From now on, the rolling update may give processes their new spec.
+    /// Ends the spec change. From now on, the rolling update may give processes their new spec.
     pub fn end(&mut self) {
         self.kept_back.clear();
     }

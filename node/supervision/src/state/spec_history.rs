@@ -10,25 +10,25 @@ use crate::state::cluster::Cluster;
 use crate::state::subtree::entries_within;
 use crate::state::working_state::WorkingState;
 
-/// The specs that are kept of each tree, including the current one.
+/// The maximum number of stored specs per tree, including the current one.
 pub const SPECS_KEPT: usize = 10;
 
 /// A spec that was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptSpec {
-    /// Counts the specs of one tree from 1.
+    /// The number of the spec within its tree, counted from 1.
     pub number: u64,
-    /// The wall-clock time at which it was applied. It is `None` if older rules applied it.
+    /// The wall-clock time at which the spec was applied. It is `None` if older rules applied it.
     pub applied: Option<u64>,
     /// The spec, with the pool sizes that it had last.
     pub spec: Arc<TreeSpec>,
-    /// The spec that a revert restores: the last one before it that was complete.
+    /// The number of the spec that a revert restores, which is the last earlier spec that was complete.
     pub previous: Option<u64>,
     /// Whether the tree has this spec now.
     pub is_current: bool,
-    /// Whether all its rolling updates have finished at some time.
+    /// Whether all rolling updates to this spec have finished at some time.
     pub is_complete: bool,
-    /// Why the tree has returned to this spec by itself. The next apply or revert clears it.
+    /// Why Pando has automatically reverted the tree to this spec. The next apply or revert clears it.
     pub restored_because: Option<String>,
 }
 

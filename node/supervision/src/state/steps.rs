@@ -11,9 +11,9 @@ use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_3, RULES_4};
 
-/// The work after which a step ends. The largest batch of messages is still handed out in one step.
+/// The units of work after which a step ends. The largest batch of messages can still be delivered in one step.
 const STEP: usize = 12_000;
-/// The work of starting or placing one child, or of one timer.
+/// The units of work for starting or placing one child, or for firing one timer.
 pub(crate) const CHILD: usize = 6;
 /// The cluster time between two steps.
 pub(crate) const NEXT_STEP: Duration = Duration::from_millis(1);
@@ -21,7 +21,7 @@ pub(crate) const NEXT_STEP: Duration = Duration::from_millis(1);
 /// A supervisor with more members than this is too large to be visited for every event.
 pub(crate) const LARGE: usize = 200;
 
-/// The children that one step handles.
+/// The number of children that one step handles.
 pub(crate) fn children_per_step(cluster: &Cluster) -> usize {
     if cluster.follows(RULES_4) { STEP / CHILD } else { usize::MAX }
 }
@@ -32,7 +32,7 @@ pub(crate) fn is_large(cluster: &Cluster, path: &Path) -> bool {
 }
 
 impl Transition<'_> {
-    /// Begins to count again. Timers, placement and handing out each get a step, so that none of them starves another.
+    /// Resets the count of work. Timers, placement and delivery each get a step, so that none of them starves another.
     pub fn begin_step(&mut self) {
         self.work = 0;
     }

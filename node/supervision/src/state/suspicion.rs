@@ -17,21 +17,21 @@ pub(crate) const SAME_OUTAGE: Duration = Duration::from_secs(10);
 /// Evidence expires if nothing is added for this long.
 const EXPIRES: Duration = Duration::from_secs(60 * 60);
 
-/// What the cluster remembers in order to judge the next node loss.
+/// What the cluster remembers in order to decide whether a child caused the next node loss.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossWatch {
     /// When a node was last lost.
     pub last_loss: Option<Duration>,
-    /// The children on trial. Some of them may have been cleared since that loss.
+    /// The children that are suspected of causing node losses. Some of them may have been cleared since the last loss.
     pub suspects: BTreeSet<Path>,
 }
 
 /// The runs of a child that ended with the loss of their nodes, one after the other.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossEvidence {
-    /// The runs that count, the oldest first.
+    /// The runs that count as evidence, the oldest first.
     pub runs: Vec<FatalRun>,
-    /// How many trials ended with a loss, including those that proved nothing.
+    /// The number of trial runs that ended with a node loss, including those that proved nothing.
     pub trials: u32,
     /// Whether the child was quarantined for this evidence.
     pub is_convicted: bool,
@@ -40,7 +40,7 @@ pub struct LossEvidence {
 /// A run whose node was lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FatalRun {
-    /// The node.
+    /// The lost node.
     pub node: NodeName,
     /// When the node was lost.
     pub at: Duration,
@@ -51,13 +51,13 @@ pub struct FatalRun {
 }
 
 impl LossEvidence {
-    /// A run that lasts this long refutes the evidence.
+    /// The time that a run must last to refute the evidence.
     pub(crate) fn refuted_after(&self) -> Duration {
         let longest = self.runs.iter().map(|run| run.ran).max().unwrap_or_default();
         (longest * 2 + SAME_OUTAGE).min(LONGEST_FUSE)
     }
 
-    /// The nodes that were lost under the child.
+    /// The nodes that were lost while the child ran on them.
     pub fn nodes(&self) -> BTreeSet<&NodeName> {
         self.runs.iter().map(|run| &run.node).collect()
     }
@@ -79,7 +79,7 @@ impl fmt::Display for LossEvidence {
 }
 
 impl Cluster {
-    /// The evidence against a child that is on trial.
+    /// The evidence against a child that is currently suspected of causing node losses.
     pub fn suspicion(&self, path: &Path) -> Option<&LossEvidence> {
         self.head.loss_watch.suspects.get(path).and_then(|path| self.evidence(path))
     }
@@ -98,7 +98,8 @@ impl Member {
         self.fatal_runs.as_deref().filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
     }
 
-    /// A run has ended and its node is still up. That clears the child, unless its group cut the run short.
+    /// Records that a run has ended without a node loss. That clears the suspicion, unless a group restart cut the run
+    /// short.
     pub(crate) fn node_survived(&mut self, run: &Run, ran: Duration) {
         let is_refuted = self.fatal_runs.as_ref().is_some_and(|evidence| ran > evidence.refuted_after());
         if is_refuted || run.stopping != Some(StopReason::Group) {
@@ -115,7 +116,7 @@ impl Member {
 }
 
 impl Run {
-    /// For how long its process may have run. It is `None` while the run waits out its delay.
+    /// The longest time for which the process may have been running. It is `None` while the run waits out its delay.
     pub(crate) fn lasted(&self, now: Duration) -> Option<Duration> {
         now.checked_sub(match self.stage {
             Stage::Assigned => self.since + self.delay,

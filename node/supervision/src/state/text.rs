@@ -7,7 +7,7 @@ use pando_protocol::spec::Intensity;
 use crate::state::cluster::Cluster;
 use crate::versions::{RULES_3, RULES_4};
 
-/// A list of members for a stored text. The older rules name all of them.
+/// A list of members for a stored text. It is shortened from version 3 of the rules on.
 pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToString>) -> String {
     if cluster.follows(RULES_3) {
         return first_few(names);
@@ -15,8 +15,8 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
     names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// A number with its words, for a stored text. `[a|b]` stands for singular and plural, as in `[child is|children are]`.
-/// The older rules always use the plural.
+/// A number with its noun, for a stored text. `[a|b]` stands for singular and plural, as in `[child is|children are]`.
+/// Before version 4, the rules always use the plural.
 pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> String {
     let count = count.to_string();
     let is_one = count == "1" && cluster.follows(RULES_4);
@@ -37,7 +37,7 @@ pub(crate) fn first_few(names: impl IntoIterator<Item = impl ToString>) -> Strin
     }
 }
 
-/// A duration as people say it: `10 s`, `1.5 s`, `182 ms`, `2 m`.
+/// Formats a duration for people: `10 s`, `1.5 s`, `182 ms`, `2 m`.
 pub(crate) fn human(duration: Duration) -> String {
     let ms = duration.as_millis();
     match ms {
@@ -49,7 +49,7 @@ pub(crate) fn human(duration: Duration) -> String {
     }
 }
 
-/// A budget as people say it: `5 in 10 s`.
+/// Formats a restart budget for people: `5 in 10 s`.
 pub(crate) fn budget(intensity: Intensity) -> String {
     match intensity {
         Intensity::Limited { max_restarts, within } => format!("{max_restarts} in {}", human(within)),
@@ -57,7 +57,7 @@ pub(crate) fn budget(intensity: Intensity) -> String {
     }
 }
 
-/// The end of a text, at most `limit` bytes: what the world says must not grow the state.
+/// The last `limit` bytes of a text at most. This keeps outside text, such as standard error, from growing the state.
 pub(crate) fn clipped(text: &str, limit: usize) -> &str {
     let from = (text.len().saturating_sub(limit)..=text.len()).find(|at| text.is_char_boundary(*at));
     &text[from.unwrap_or(text.len())..]

@@ -14,23 +14,23 @@ use crate::state::rollouts::{Replacement, ReplacementStage};
 use crate::state::subtree::{entries_within, within};
 use crate::versions::RULES_7;
 
-/// A search for members that wait for each other gives up after so many.
+/// The search for a cycle of dependencies gives up after this many members, and then assumes that there is one.
 const MAX_WAITERS: usize = 64;
 
 /// Why a run that serves is not stopped yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// This worker of its pool does not serve, or is on trial.
+    /// This worker of the same pool does not serve, or is on trial in an update.
     Away(Path),
-    /// The last worker that had its turn must stay healthy until this time.
+    /// The worker that was last restarted or moved must stay healthy until this time.
     Rest(Duration),
     /// This spare worker does not serve yet.
     Spare(Path),
-    /// Its next run could not start, because this dependency is not ready.
+    /// The next run could not start, because this dependency is not ready.
     Dependency(Path),
-    /// This run depends on it, and leaves the drained node first.
+    /// The run at this path depends on the waiting run, and leaves the drained node first.
     Dependent(Path),
-    /// The files of this child have not arrived at this node, perhaps for a reason.
+    /// The files of this child have not arrived at this node. The text is the error of the last fetch, if it failed.
     Files(Path, NodeName, Option<String>),
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn pool_of<'c>(cluster: &'c Cluster, worker: &Path) -> Option<&'c Pat
     cluster.above(worker).next().filter(|(_, above)| above.is_pool).map(|(pool, _)| pool)
 }
 
-/// The pool of a worker, or else the child itself.
+/// The member within which runs take turns: the pool of a worker, or else the child itself.
 pub(crate) fn turn_taker(cluster: &Cluster, path: &Path) -> Path {
     pool_of(cluster, path).unwrap_or(path).clone()
 }
@@ -73,7 +73,8 @@ pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterato
     queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
 }
 
-/// The workers that take up the turns of a pool. It lists at most `most`.
+/// At most `most` of the workers that count against a pool's `at_once`: those that are unavailable, unreachable or on
+/// trial.
 pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
     let away = cluster.index.turns.away();
     let silent = cluster.nodes.values().flat_map(|node| node.sessions.values()).filter(|session| session.silent);
@@ -92,7 +93,7 @@ pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Pat
     (count..count + extra).map(|index| pool.child(&ChildId::index(index))).collect()
 }
 
-/// The first spare worker that cannot stand in for another yet. An operator who stops it does without it.
+/// The first spare worker that cannot stand in for another yet. A spare that an operator has stopped is not waited for.
 pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Option<Path> {
     let is_wanted = |spare: &Path| !cluster.member(spare).is_some_and(Member::is_held);
     spare_paths(cluster, pool, extra).into_iter().filter(is_wanted).find(|spare| {
@@ -101,7 +102,7 @@ pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Optio
     })
 }
 
-/// What keeps the next worker of a pool from its turn to restart or move.
+/// Why the next worker of a pool may not restart or move yet, if anything prevents it.
 pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacle> {
     let pace = pace_of(cluster, pool);
     let busy = busy_workers(cluster, pool, pace.at_once);
@@ -111,7 +112,7 @@ pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacl
     cluster.supervisor(pool)?.rests_until.map(Obstacle::Rest)
 }
 
-/// What keeps a run from being stopped, whatever the rest of its pool does.
+/// The dependency or dependent that keeps a run from being stopped, regardless of the rest of its pool.
 pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     let run = cluster.run(path).filter(|run| run.serves() && cluster.follows(RULES_7))?;
     if let Some(missing) = cluster.missing_dependency(path) {
@@ -120,7 +121,7 @@ pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     is_drained(cluster, &run.node).then(|| awaited_dependent(cluster, path, run))?.map(Obstacle::Dependent)
 }
 
-/// The wait for the files of a run at its destination.
+/// The obstacle of a run whose files have not arrived at its destination yet.
 pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     let destination = cluster.run(path).filter(|run| run.serves())?.destination()?;
     let problem = match &destination.files {
@@ -136,7 +137,7 @@ pub(crate) fn has_dependent_on_its_node(cluster: &Cluster, path: &Path) -> bool 
     cluster.healthy_run(path).is_some_and(|run| awaited_dependent(cluster, path, run).is_some())
 }
 
-/// The spec of a worker that an update has not replaced yet and that is known to work, with its part in that update.
+/// The spec and the update entry of a worker that still has its old spec, if that spec is known to work.
 pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'c Arc<ProcessSpec>, &'c Replacement)> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool);
     let (path, part) =
@@ -144,7 +145,8 @@ pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'
     Some((&cluster.process(path)?.spec, part))
 }
 
-/// A run on the same node that depends on this one. Groups can depend on each other, and then none of them waits.
+/// A run on the same node that depends on this one, and so has to leave first. If groups depend on each other in a
+/// cycle, none of them waits.
 fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> {
     cluster.dependents_of(path).next()?;
     let here = &cluster.session(&run.node, run.session)?.assigned;

@@ -15,7 +15,7 @@ impl Cluster {
             None if path.depth() == 2 => &self.trees.get(&path.tree())?.root.children,
             Some(Work::Process(_) | Work::Pool(_)) | None => return None,
         };
-        // The position usually matches the spec, which spares the search.
+        // Try the child's position first. It usually matches the position in the spec, which avoids a search.
         let position = self.supervisor(&path.parent()?).and_then(|parent| parent.children.position(path.name()));
         position
             .and_then(|at| siblings.get(at))
@@ -24,7 +24,7 @@ impl Cluster {
             .find(|child| child.id.as_str() == path.name())
     }
 
-    /// What the spec that was applied last says about a process, a pool or a worker.
+    /// The process spec that the last applied tree spec gives to a process, a pool or a worker.
     pub fn wanted_spec(&self, path: &Path) -> Option<&Arc<ProcessSpec>> {
         match &self.child_spec(path).or_else(|| self.child_spec(&path.parent()?))?.work {
             Work::Process(process) | Work::Pool(Pool { process, .. }) => Some(process),

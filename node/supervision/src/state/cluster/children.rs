@@ -62,7 +62,7 @@ impl Children {
         self.ids.range(positions).map(|(_, id)| id)
     }
 
-    /// The child at `position` and all later ones; none for `None`.
+    /// The child at `position` and all later ones. The result is empty if `position` is `None`.
     pub(crate) fn tail(&self, position: Option<usize>) -> Tail<'_> {
         Tail { children: self, from: position }
     }
@@ -88,7 +88,7 @@ pub struct Tail<'a> {
 }
 
 impl<'a> Tail<'a> {
-    /// Whether it has no children.
+    /// Whether the tail is empty.
     pub fn is_empty(self) -> bool {
         self.from.is_none()
     }
@@ -98,7 +98,7 @@ impl<'a> Tail<'a> {
         self.from.into_iter().flat_map(move |from| self.children.ids.range(from..).map(|(_, id)| id))
     }
 
-    /// Whether it has the child with this name.
+    /// Whether the tail includes the child with this name.
     pub fn contains(self, name: &str) -> bool {
         self.from.is_some() && self.children.position(name) >= self.from
     }
@@ -117,7 +117,7 @@ impl FromIterator<ChildId> for Children {
 
 impl PartialEq for Children {
     fn eq(&self, other: &Self) -> bool {
-        // From the end, because that is where a template gains children.
+        // Compare from the end, because a template appends its new children there.
         self.ids.ptr_eq(&other.ids) || (self.len() == other.len() && self.iter().rev().eq(other.iter().rev()))
     }
 }

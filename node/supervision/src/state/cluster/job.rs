@@ -11,13 +11,13 @@ use crate::state::dependency_waits::DependencyStage;
 /// The progress and the results of a job. Times in `u64` are wall-clock milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobState {
-    /// What the current run is for. If the process is down, a stop has prevented that run.
+    /// The reason for the current run. If it is set while the process is down, a stop has prevented that run.
     pub occasion: Option<Occasion>,
     /// When the current run reaches its timeout, in cluster time.
     pub deadline: Option<Duration>,
     /// Whether an operator has paused the schedule.
     pub paused: bool,
-    /// The last two times of the schedule that should have started a run, the older one first. Missing ones are 0.
+    /// The last two scheduled times that should have started a run, the older one first. Missing ones are 0.
     pub last_times: [u64; 2],
     /// When the last successful run ended.
     pub last_success: Option<u64>,
@@ -25,34 +25,34 @@ pub struct JobState {
     pub last_duration: Option<Duration>,
     /// Why the job has failed, until a run succeeds.
     pub failure: Option<String>,
-    /// How often it has succeeded.
+    /// The number of successful runs.
     pub succeeded: u64,
-    /// How often it has failed with no retry left.
+    /// The number of times that the job has failed with no retry left.
     pub failed: u64,
-    /// The times that it has skipped.
+    /// The number of scheduled times that were skipped.
     pub skipped: u64,
-    /// Whether the last time was skipped. Only the first of several skips has an event.
+    /// Whether the last scheduled time was skipped. Only the first of several skips in a row has an event.
     pub is_skipping: bool,
 }
 
 /// One reason to run a job: a time of its schedule, the start of its supervisor, or the request of an operator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Occasion {
-    /// The time of the schedule, if that is the reason.
+    /// The scheduled time, if the schedule is the reason for the run.
     pub time: Option<u64>,
-    /// The runs for it that have failed.
+    /// The number of runs that have failed for this occasion.
     pub failures: u32,
 }
 
 impl Process {
-    /// Whether it is a job whose run may have begun. Neither a new spec nor a drain interrupts such a run.
+    /// Whether the process is a job whose run may have begun. Neither a new spec nor a drain interrupts such a run.
     pub fn runs_to_its_end(&self) -> bool {
         self.spec.job.is_some()
             && self.occasion().is_some()
             && matches!(&self.phase, ProcessPhase::Assigned(run) if run.dependency_stage != DependencyStage::Waiting)
     }
 
-    /// What the run of a job is for, if there is one or one is about to start.
+    /// The reason for the job's current or pending run. It is `None` if the process is down or is not a job.
     pub fn occasion(&self) -> Option<Occasion> {
         self.job.as_ref().filter(|_| !self.is_down())?.occasion
     }
@@ -70,7 +70,7 @@ impl Cluster {
         self.wanted_spec(path).and_then(|spec| spec.job.as_ref()).or(own)?.timeout
     }
 
-    /// Whether it is a cron job, also by a spec that it gets only when its run ends.
+    /// Whether the member is a cron job, and will still be one after it gets the newest spec at the end of its run.
     pub(crate) fn stays_cron_job(&self, path: &Path) -> bool {
         self.is_cron_job(path) && self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some())
     }

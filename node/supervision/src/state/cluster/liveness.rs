@@ -8,33 +8,34 @@ use serde::{Deserialize, Serialize};
 
 use super::Run;
 
-/// A check of a ready run has failed too often.
+/// A health check of a ready run that has failed too often.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingCheck {
     /// What the check did, as the rest of a sentence that begins with "the check".
     pub why: String,
-    /// When that was first reported.
+    /// The cluster time at which the failure was first reported.
     pub since: Duration,
-    /// Whether the run is being stopped for it. Until then it can recover.
+    /// Whether the run is being stopped because of this failure. Until then, it can recover.
     pub is_stopped: bool,
 }
 
 /// The order in which the unhealthy workers of a pool restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolRecovery {
-    /// The worker that was stopped last. It keeps the turn until a new run of it passes or fails the check.
+    /// The worker that was stopped last. No other worker restarts until its new run passes or fails the check.
     pub restarting: Option<Path>,
-    /// The indexes of the workers that wait, by the time at which they failed.
+    /// The indexes of the workers that wait for their restart, ordered by the time at which they failed.
     pub waiting: OrdSet<(Duration, u32)>,
 }
 
 impl Run {
-    /// Whether it was ready, and now fails its liveness check or its repeated readiness check.
+    /// Whether the run was ready, and now fails its liveness check or its repeated readiness check.
     pub fn fails_a_check(&self) -> bool {
         self.failing.is_some() || self.unready.is_some()
     }
 
-    /// Whether it is being stopped because it failed its liveness check. Unlike other stops, this one counts as a crash.
+    /// Whether the run is being stopped because it failed its liveness check. Unlike other stops, this one counts as a
+    /// crash.
     pub fn is_stopped_as_unhealthy(&self) -> bool {
         self.failing.as_ref().is_some_and(|failing| failing.is_stopped)
     }

@@ -1,4 +1,4 @@
-//! Supervisors and children: what they are, what they do, and how their runs ended.
+//! The members of a tree: the settings, the current phase and the history of each supervisor and process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,47 +18,47 @@ use crate::state::suspicion::LossEvidence;
 /// A supervisor or child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// When it is restarted.
+    /// The restart type, which decides after which exits the member is restarted.
     pub restart: Restart,
-    /// How its restarts are delayed.
+    /// The settings for the delay before a restart.
     pub backoff: Backoff,
-    /// Whether its end counts for its supervisor's `auto_shutdown`.
+    /// Whether the member's end counts for its supervisor's `auto_shutdown`.
     pub significant: bool,
-    /// Whether an operator keeps it down.
+    /// Whether an operator has stopped or quarantined the member.
     pub hold: Hold,
-    /// Taken out of the spec: forgotten once it is down.
+    /// Whether the member was removed from the spec. It is deleted from the state once it is down.
     pub removed: bool,
-    /// How many restarts in a row were delayed without a healthy run between: the exponent of the next delay.
+    /// The number of restarts since the last healthy run. This is the exponent of the next backoff delay.
     pub delays: u32,
-    /// Endings in a row with the delay at its cap.
+    /// The number of runs in a row that ended with the backoff at its cap.
     pub at_cap: u32,
-    /// Endings in a row that nobody paid for and that neither an operator nor a lost node caused.
+    /// The number of failed starts and lost reapers in a row that no budget was charged for.
     pub unpaid: u32,
-    /// Charged restarts since it was added, by the class of the ending that led to them.
+    /// The number of restarts that a budget was charged for, by the class of their cause.
     pub restarts: BTreeMap<CauseClass, u64>,
-    /// Its recent restarts after crashes, whoever paid for them.
+    /// The restarts after crashes in the last minute, whether or not a budget was charged.
     pub rate: Rate,
-    /// How its runs ended, folded, the oldest first.
+    /// How the member's runs ended, the oldest first. Equal entries in a row are merged.
     pub history: Vec<Arc<HistoryEntry>>,
-    /// Nodes that were lost while it ran there.
+    /// For each node, how often it was lost while the member ran on it.
     pub node_losses: BTreeMap<NodeName, u64>,
-    /// How often its runs ended, by class of cause; of a supervisor: how often it escalated.
+    /// The number of ended runs, by the class of their cause. A supervisor counts its escalations here.
     pub endings: BTreeMap<CauseClass, u64>,
-    /// What it is.
+    /// The state that is specific to a process or to a supervisor.
     pub body: Body,
-    /// Its part in the change from an old spec to a new one.
+    /// Set while a spec change makes the member wait or convert.
     #[serde(default, with = "added::Handover")]
     pub handover: Option<Handover>,
-    /// How often its runs ended, in more detail than `endings`.
+    /// The number of ended runs, by finer categories than in `endings`.
     #[serde(default, with = "added::Exits")]
     pub exits: BTreeMap<ExitKind, u64>,
-    /// The evidence that it takes nodes down.
+    /// The evidence that this child causes the loss of its nodes.
     #[serde(default, with = "added::FatalRuns")]
     pub fatal_runs: Option<Arc<LossEvidence>>,
-    /// The restarts that no budget paid for, by the class of the ending that led to them.
+    /// The number of restarts that no budget was charged for, by the class of their cause.
     #[serde(default, with = "added::FreeRestarts")]
     pub free_restarts: BTreeMap<CauseClass, u64>,
-    /// The author of the last request that stopped, quarantined or restarted it.
+    /// The author of the last request that stopped, quarantined or restarted the member.
     #[serde(default, with = "added::MemberOperator")]
     pub operator: Option<Arc<str>>,
 }
@@ -66,9 +66,9 @@ pub struct Member {
 /// The part of a member in the change from an old spec to a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Handover {
-    /// It was added, and stays down until all removed members of its tree have ended.
+    /// The member was added, and stays down until all removed members of its tree have ended.
     Postponed,
-    /// It turns from a process into a pool, or back. It counts as removed until it is down.
+    /// The member turns from a process into a pool, or back. It counts as removed until it is down.
     Converting,
 }
 
@@ -76,13 +76,13 @@ pub enum Handover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(bool, bool)", into = "(bool, bool)")]
 pub enum Hold {
-    /// It may run.
+    /// The member may run.
     None,
-    /// It stays down until an operator starts it.
+    /// The member stays down until an operator starts it.
     Stopped,
-    /// It is stopped, and marked as dangerous to start.
+    /// The member is stopped, and marked as dangerous to start.
     Quarantined,
-    /// It may run. No rule sets this, but the format can store the second flag alone.
+    /// The member may run. No rule sets this value. It exists because the format can store the quarantine flag alone.
     Lifted,
 }
 
@@ -103,213 +103,217 @@ impl From<Hold> for (bool, bool) {
     }
 }
 
-/// What a member is.
+/// The state that is specific to one kind of member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// A leaf.
+    /// The member is a process.
     Process(Process),
-    /// An inner node.
+    /// The member is a supervisor.
     Supervisor(Supervisor),
 }
 
-/// A leaf.
+/// A member that runs a program. It is a leaf of its tree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// How to run it.
+    /// The spec with which the process runs.
     pub spec: Arc<ProcessSpec>,
-    /// The crashes that count against its own account; unused without one.
+    /// The crashes that count against the child's own budget. This is unused if it has no such budget.
     pub window: Window,
-    /// Nodes on which its start failed.
+    /// The nodes that have failed to start the process.
     pub refusals: BTreeMap<NodeName, Refusal>,
-    /// Nodes that refused it since it was last started: tried last, and each at the node's charge only once.
+    /// The nodes that have failed to start the process since its last successful start. Placement tries them last. Once
+    /// there are two, further failed starts are charged to the restart budget.
     pub refused_by: BTreeSet<NodeName>,
-    /// Room that is kept for its next run, while its group starts in order or it is moved.
+    /// The slots that are reserved for the next run, while the process moves or its group starts in order.
     pub reservation: Option<Reservation>,
-    /// What it does.
+    /// Whether the process is down, waits for a node or has a run.
     pub phase: ProcessPhase,
-    /// Its runs and results, if it is a job.
+    /// The progress and the results, if the process is a job.
     #[serde(default, with = "added::JobProgress")]
     pub job: Option<Box<JobState>>,
-    /// The jobs in its `after` that had succeeded when this version of it started. Its restarts do not wait for them.
+    /// The jobs in the key `after` that had succeeded when this version of the process started. Its restarts do not
+    /// wait for them.
     #[serde(default, with = "added::PassedJobs")]
     pub passed_jobs: BTreeSet<Path>,
-    /// Whether it is a worker that its pool has only for the time of planned work.
+    /// Whether this is an extra worker that its pool has only during planned work, such as an update.
     #[serde(default, with = "added::SpareWorker")]
     pub is_spare: bool,
 }
 
-/// Room on a node, kept for a child that has no run there yet.
+/// Slots on a node that are reserved for the next run of a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
-    /// Where.
+    /// The node that holds the slots.
     pub node: NodeName,
-    /// Under which session of that node.
+    /// The session of that node.
     pub session: SessionId,
-    /// How much of it.
+    /// The number of reserved slots.
     pub slots: u32,
 }
 
 /// A node's failure to start a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// How often, halved every 60 s since `at` when it is read.
+    /// The number of failures as of `at`. A reader halves it for every 60 s that have passed since.
     pub count: u32,
-    /// When it last happened.
+    /// The cluster time of the last failure.
     pub at: Duration,
-    /// What the node said.
+    /// The error that the node reported.
     pub why: String,
     /// The time from the first failure to `at`.
     #[serde(default, with = "added::FailingFor")]
     pub failing_for: Duration,
 }
 
-/// What a leaf does.
+/// The phase of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProcessPhase {
-    /// Nothing runs and nothing will by itself.
+    /// The process has no run, and does not wait for one.
     Down(DownReason),
-    /// It should run and has no place.
+    /// The process should run, and waits for its delay or for a node.
     Pending(Pending),
-    /// It counts as running, reported or not, until the run is ended.
+    /// The process has a run on a node. The run counts as running until it has ended, even before its start is
+    /// reported.
     Assigned(Run),
 }
 
-/// A child, or the next generation of a group, that should run and has no place.
+/// A child, or the next generation of a group, that should run and waits to be placed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// Its place in the queue.
+    /// The position in the placement queue.
     pub order: u64,
-    /// Not placed before this time.
+    /// The earliest cluster time for the placement.
     pub not_before: Duration,
-    /// Why no node was found when it was last tried; `None` before the first try.
+    /// Why the last try found no node. It is `None` before the first try.
     pub waits_for: Option<String>,
     /// The lost run of this child that may still be running.
     #[serde(default, with = "added::PendingCopy")]
     pub cut_off: Option<Box<CutOffCopy>>,
 }
 
-/// One incarnation.
+/// One run of a process, also called an incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// Its number.
+    /// The unique number of the run.
     pub incarnation: Incarnation,
-    /// Where.
+    /// The node to which the run is assigned.
     pub node: NodeName,
-    /// Under which session of that node.
+    /// The session of that node.
     pub session: SessionId,
-    /// The run before it on the same node and session, from whose exit `delay` counts.
+    /// The previous run on the same node and session. If it is set, `delay` counts from the exit of that run.
     pub after: Option<Incarnation>,
-    /// How long the runner waits before it starts it.
+    /// How long the runner waits before it starts the run.
     pub delay: Duration,
-    /// The room that it takes of its node, whatever its spec says by now.
+    /// The slots that the run takes on its node. A later change of the spec does not alter them.
     pub slots: u32,
-    /// When it was assigned.
+    /// The cluster time at which the run was assigned.
     pub since: Duration,
-    /// How far it is.
+    /// The progress that the runner has reported.
     pub stage: Stage,
-    /// Set while it fails its liveness check.
+    /// Set while the run fails its liveness check.
     #[serde(default, with = "added::RunFailing")]
     pub failing: Option<Box<FailingCheck>>,
-    /// Set while it fails the readiness check that `ready.every` repeats. That never stops it.
+    /// Set while the run fails the readiness check that `ready.every` repeats. Such a failure never stops the run.
     #[serde(default, with = "added::RunUnready")]
     pub unready: Option<Box<FailingCheck>>,
-    /// Why it should end; `None` while it should run.
+    /// Why the run is being stopped. It is `None` while the run should go on.
     pub stopping: Option<StopReason>,
-    /// Whether it outlives the lease of its node (`on_disconnect` is not `"stop"`), whatever its spec says by now.
+    /// Whether the run outlives the lease of its node, because `on_disconnect` was not `"stop"` when it was assigned.
     pub survives_disconnect: bool,
-    /// Whether it waits for a dependency.
+    /// Whether the run waits for a dependency.
     #[serde(default, with = "added::RunGate")]
     pub dependency_stage: DependencyStage,
-    /// How to stop it, if a new spec has changed that since its start.
+    /// The stop signal and the `shutdown` setting, if a new spec has changed them since the run started.
     #[serde(default, with = "added::RunStop")]
     pub stop: Option<(Signal, Shutdown)>,
-    /// Set if it was assigned with `on_disconnect = "continue"` or with `stop_after`.
+    /// Set if the run was assigned with `on_disconnect = "continue"` or with `stop_after`.
     #[serde(default, with = "added::RunOutage")]
     pub outage: Option<Box<RunOutage>>,
-    /// Set while it waits for a planned stop.
+    /// Set while the run waits for a planned restart or move.
     #[serde(default, with = "added::RunPlan")]
     pub plan: Option<Box<RunPlan>>,
 }
 
-/// How far a run is, as reported.
+/// The progress of a run, as its runner has reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Not reported yet.
+    /// The runner has not reported a start yet.
     Assigned,
-    /// Started.
+    /// The process has started, but is not ready yet.
     Started {
-        /// The process.
+        /// The process id.
         pid: u32,
-        /// When the report was applied.
+        /// The cluster time at which the report of the start was applied.
         at: Duration,
     },
-    /// Ready.
+    /// The process is ready.
     Ready {
-        /// The process.
+        /// The process id.
         pid: u32,
-        /// When the report of the start was applied.
+        /// The cluster time at which the report of the start was applied.
         at: Duration,
     },
 }
 
-/// Why a run that is up is being ended. Nobody pays for any of these.
+/// Why a run is being stopped. Such a stop is not charged as a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopReason {
-    /// `pando stop`.
+    /// An operator has run `pando stop`.
     Operator,
-    /// `pando restart`.
+    /// An operator has run `pando restart`.
     Restart,
-    /// Its spec changed.
+    /// The spec of the child has changed.
     Update,
-    /// It was taken out of its tree, or the tree was deleted.
+    /// The child was removed from its tree, or the tree was deleted.
     Removed,
-    /// Its supervisor stops.
+    /// The child's supervisor is stopping.
     Supervisor,
-    /// Its node goes.
+    /// The run's node is shutting down.
     Shutdown,
-    /// Another member of its group ended, and the strategy takes it down too.
+    /// Another member of the child's group has ended, and the strategy stops this one too.
     Group,
-    /// Its node is drained, and a place on another is kept for it.
+    /// The run's node is drained, and the child has a reservation on another node.
     Drain,
-    /// What it stays together with has no room there, and a place on another node is kept for each of them.
+    /// The run's node has too few free slots for the children that are colocated with it. All of them have reservations
+    /// on another node.
     Move,
-    /// Its node was cut off for longer than `stop_after`. Since version 7 of the rules.
+    /// The run's node was cut off for longer than `stop_after`. Since version 7 of the rules.
     Disconnect,
-    /// It is a job, and has run for longer than its `timeout`. Since version 7 of the rules.
+    /// The child is a job, and has run for longer than its `timeout`. Since version 7 of the rules.
     Timeout,
-    /// An operator has asked to move it, and a place on another node is kept for it. Since version 7 of the rules.
+    /// An operator has asked to move the child, which has a reservation on another node. Since version 7 of the rules.
     Rebalance,
 }
 
-/// Why something is down.
+/// Why a member is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DownReason {
-    /// Its supervisor is not up.
+    /// The member waits for its supervisor to start it.
     Supervisor,
-    /// An operator stopped it.
+    /// An operator has stopped the member.
     Held,
-    /// It ended and is not to be restarted.
+    /// The member has ended, and is not to be restarted.
     Finished,
-    /// A rule of `on_exit` stopped it.
+    /// A rule of `on_exit` has stopped the member.
     Rule,
-    /// It has spent its budget or is a job that has failed, and its siblings keep running. Since version 5 of the rules.
+    /// The member has spent its budget or is a failed job, and its siblings keep running. Since version 5 of the rules.
     Failed,
 }
 
-/// An inner node.
+/// A member that starts and restarts its children. It is an inner node of its tree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Supervisor {
-    /// What else restarts when a child does.
+    /// The strategy, which decides which siblings restart together with a child.
     pub strategy: Strategy,
-    /// Its budget.
+    /// The restart budget.
     pub intensity: Intensity,
-    /// Whether the end of significant children ends it.
+    /// Whether the supervisor ends when its significant children end.
     pub auto_shutdown: AutoShutdown,
-    /// Whether everything below it runs on one node.
+    /// Whether all processes below the supervisor must run on one node.
     pub colocate: bool,
-    /// Whether its children are the workers of a pool.
+    /// Whether the children are the workers of a pool.
     pub is_pool: bool,
-    /// The most children that it may have, if it is a template.
+    /// The maximum number of children, if the supervisor is a template.
     #[serde(default, with = "added::MaxChildren")]
     pub max_children: Option<u32>,
     /// Set while workers of this pool fail their liveness check.
@@ -318,61 +322,62 @@ pub struct Supervisor {
     /// Until this time, no further worker of this pool restarts or moves for planned work.
     #[serde(default, with = "added::PoolRest")]
     pub rests_until: Option<Duration>,
-    /// Its children in start order; those being removed last.
+    /// The children in start order. Those that are being removed come last.
     pub children: Children,
-    /// The crashes that count against its budget.
+    /// The crashes that count against the restart budget.
     pub window: Window,
-    /// What it does.
+    /// Whether the supervisor is up, stopping, down or waiting for its restart.
     pub phase: SupervisorPhase,
 }
 
-/// What an inner node does.
+/// The phase of a supervisor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SupervisorPhase {
-    /// Nothing below runs, and nothing will by itself.
+    /// Nothing below the supervisor runs or waits to run.
     Down(DownReason),
-    /// It failed and is restarted at `until`.
+    /// The supervisor has failed, and waits for its restart.
     Delayed {
-        /// When.
+        /// The cluster time of the restart.
         until: Duration,
     },
-    /// It keeps its children running.
+    /// The supervisor keeps its children running.
     Up {
-        /// Since when.
+        /// The cluster time at which the supervisor came up.
         since: Duration,
-        /// What it does with them together.
+        /// The progress of a group start or restart.
         group: Group,
     },
-    /// It stops its children, the last started first.
+    /// The supervisor stops its children in reverse start order.
     Stopping {
-        /// How long it was up before it began to stop.
+        /// How long the supervisor was up before it began to stop.
         was_up: Duration,
-        /// What then.
+        /// What happens once all children have stopped.
         then: Then,
     },
-    /// A root whose budget is spent: waits for an operator.
+    /// The supervisor is a root that has spent its budget. It waits for an operator.
     Failed(Arc<CauseChain>),
 }
 
-/// What a supervisor that is up does with its children together, as the strategies `one_for_all` and `rest_for_one` ask.
+/// The progress of a start or restart under the strategies `one_for_all` and `rest_for_one`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Group {
-    /// Nothing: each child is on its own.
+    /// No group start or restart is under way.
     Settled,
-    /// Children are taken down, the last started first. Once all of them have ended the next generation may start.
+    /// The children are being stopped in reverse start order. The next generation may start once all have ended.
     TakingDown {
-        /// The first of them in start order; all after it too.
+        /// The first affected child in start order. All later children are stopped too.
         from: ChildId,
         /// The next generation does not start before this time.
         not_before: Duration,
-        /// Whether a budget paid for this restart. It is paid for at most once, whatever else ends meanwhile.
+        /// Whether a budget was charged for this restart. It is charged at most once, even if more children end
+        /// meanwhile.
         charged: bool,
     },
-    /// They are down, and the next generation waits: for its delay, or for places for all of it.
+    /// The children are down. The next generation waits for its delay, or for reservations for all its processes.
     Pending {
-        /// For what, and since when.
+        /// The group's entry in the placement queue.
         pending: Pending,
-        /// As of the restart that took them down: it is under way until the next generation begins.
+        /// Whether a budget was charged for the restart, which lasts until the next generation begins.
         charged: bool,
     },
     /// Children start in order, each after the one before is ready.
@@ -382,91 +387,91 @@ pub enum Group {
 /// What follows once all children of a supervisor have stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Then {
-    /// It fails, and its own supervisor decides.
+    /// The supervisor fails, and its parent decides whether to restart it.
     Fail(Arc<CauseChain>),
-    /// It ended with its significant children, and its own supervisor decides.
+    /// The supervisor ends because its significant children have ended. Its parent decides whether to restart it.
     End(Arc<CauseChain>),
-    /// It starts again, with a fresh budget.
+    /// The supervisor starts again, with a fresh budget.
     Restart,
-    /// It stays down.
+    /// The supervisor stays down.
     Down(DownReason),
 }
 
-/// Equal endings, folded.
+/// One entry in a member's history. It stands for one or more runs in a row that ended in the same way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// The last of them, outermost level first.
+    /// Why the last of these runs ended, the outermost level first.
     pub cause: Arc<CauseChain>,
-    /// Whether a budget paid.
+    /// Whether a restart budget was charged.
     pub charged: bool,
-    /// Who paid, or why nobody did.
+    /// A text that names the budget or message that was charged, or explains why none was.
     pub payer: String,
-    /// What was decided.
+    /// A text that describes what the rules did next, such as a restart.
     pub decision: String,
-    /// How many.
+    /// The number of runs that this entry stands for.
     pub count: u64,
-    /// Wall-clock time of the first, in milliseconds since the Unix epoch.
+    /// The wall-clock time at which the first run ended, in milliseconds since the Unix epoch.
     pub first: u64,
-    /// Wall-clock time of the last.
+    /// The wall-clock time at which the last run ended.
     pub last: u64,
-    /// For an escalation, the newest crashes in the window before the last.
+    /// For an escalation, the latest crashes in the budget's window that came before the final one.
     pub earlier: Vec<Arc<CauseChain>>,
 }
 
 impl Process {
-    /// Whether it has ended for good by itself.
+    /// Whether the process has ended by itself and is not restarted.
     pub fn has_finished(&self) -> bool {
         matches!(self.phase, ProcessPhase::Down(DownReason::Finished))
     }
 
-    /// Whether nothing of it runs, or will by itself.
+    /// Whether the process neither has a run nor waits for one.
     pub fn is_down(&self) -> bool {
         matches!(self.phase, ProcessPhase::Down(_))
     }
 }
 
 impl Run {
-    /// Whether it waits for a dependency. Its runner then knows nothing about it.
+    /// Whether the run waits for a dependency. Its runner then knows nothing about it.
     pub fn awaits_dependency(&self) -> bool {
         self.dependency_stage == DependencyStage::Waiting && self.stopping.is_none()
     }
 }
 
 impl Supervisor {
-    /// Whether it keeps its children running.
+    /// Whether the supervisor keeps its children running.
     pub fn is_up(&self) -> bool {
         matches!(self.phase, SupervisorPhase::Up { .. })
     }
 
-    /// What it does with its children together; `None` while it is not up.
+    /// The progress of a group start or restart. It is `None` while the supervisor is not up.
     pub fn group(&self) -> Option<&Group> {
         if let SupervisorPhase::Up { group, .. } = &self.phase { Some(group) } else { None }
     }
 
-    /// The children that a group restart takes down: none while there is no such restart.
+    /// The children that the current group restart stops. The result is empty if no restart is stopping children.
     pub fn taken_down(&self) -> Tail<'_> {
         let Some(Group::TakingDown { from, .. }) = self.group() else { return self.children.tail(None) };
         self.children.tail(self.children.position(from.as_str()))
     }
 
-    /// Has its group restart, if there is one, take down all from this child on.
+    /// Makes the current group restart, if there is one, stop `first` and all later children.
     pub(crate) fn take_down_from(&mut self, first: ChildId) {
         if let SupervisorPhase::Up { group: Group::TakingDown { from, .. }, .. } = &mut self.phase {
             *from = first;
         }
     }
 
-    /// Whether it has ended by itself and is not restarted.
+    /// Whether the supervisor has ended by itself and is not restarted.
     pub fn has_finished(&self) -> bool {
         matches!(self.phase, SupervisorPhase::Down(DownReason::Finished))
     }
 
-    /// Whether it is stopping its children.
+    /// Whether the supervisor is stopping its children.
     pub fn is_stopping(&self) -> bool {
         matches!(self.phase, SupervisorPhase::Stopping { .. })
     }
 
-    /// Whether nothing below it runs.
+    /// Whether the supervisor is down or failed. A supervisor that waits for its restart is not down.
     pub fn is_down(&self) -> bool {
         match self.phase {
             SupervisorPhase::Down(_) | SupervisorPhase::Failed(_) => true,
@@ -476,22 +481,22 @@ impl Supervisor {
 }
 
 impl Member {
-    /// Its process, if it is one.
+    /// The state of the process, if the member is one.
     pub fn process(&self) -> Option<&Process> {
         if let Body::Process(process) = &self.body { Some(process) } else { None }
     }
 
-    /// Its supervisor's part, if it is one.
+    /// The state of the supervisor, if the member is one.
     pub fn supervisor(&self) -> Option<&Supervisor> {
         if let Body::Supervisor(supervisor) = &self.body { Some(supervisor) } else { None }
     }
 
-    /// Its run, if one counts as running.
+    /// The current run, if the member is a process and has one.
     pub fn run(&self) -> Option<&Run> {
         if let ProcessPhase::Assigned(run) = &self.process()?.phase { Some(run) } else { None }
     }
 
-    /// Why it is down; `None` if it is not, or if it is a failed root.
+    /// Why the member is down. It is `None` if the member is not down, or is a failed root.
     pub(crate) fn down_reason(&self) -> Option<DownReason> {
         match self.body {
             Body::Process(Process { phase: ProcessPhase::Down(reason), .. })
@@ -500,7 +505,8 @@ impl Member {
         }
     }
 
-    /// Lets it run again. If it is still stopping, a restart replaces the next step that `replaces` accepts.
+    /// Makes a member that is down startable again. A supervisor that is still stopping will restart afterwards, if
+    /// `replaces` accepts its planned next step.
     pub(crate) fn let_run(&mut self, replaces: fn(&Then) -> bool) {
         match &mut self.body {
             Body::Process(Process { phase: ProcessPhase::Down(why), .. })
@@ -512,32 +518,32 @@ impl Member {
         }
     }
 
-    /// Whether an operator has stopped or quarantined it.
+    /// Whether an operator has stopped or quarantined the member.
     pub fn is_held(&self) -> bool {
         matches!(self.hold, Hold::Stopped | Hold::Quarantined)
     }
 
-    /// Who has last stopped, quarantined or restarted it, as the subject of a sentence.
+    /// The operator who last stopped, quarantined or restarted the member, as the subject of a sentence.
     pub fn operator_name(&self) -> &str {
         self.operator.as_deref().unwrap_or("an operator")
     }
 
-    /// Whether it stays down as failed without its supervisor failing too.
+    /// Whether the member has failed and stays down, while its supervisor keeps running.
     pub fn has_failed_alone(&self) -> bool {
         self.down_reason() == Some(DownReason::Failed)
     }
 
-    /// Whether it waits for removed members to end.
+    /// Whether the member was added, and waits for removed members to end.
     pub fn is_postponed(&self) -> bool {
         self.handover == Some(Handover::Postponed)
     }
 
-    /// Whether it stops in order to turn from a process into a pool, or back.
+    /// Whether the member is stopping in order to turn from a process into a pool, or back.
     pub fn is_converting(&self) -> bool {
         self.handover == Some(Handover::Converting)
     }
 
-    /// Whether nothing at or below it runs or will by itself.
+    /// Whether nothing at or below the member runs or waits to run.
     pub fn is_down(&self) -> bool {
         match &self.body {
             Body::Process(process) => process.is_down(),
@@ -545,26 +551,26 @@ impl Member {
         }
     }
 
-    /// Charged restarts since it was added, whatever led to them.
+    /// The total number of the member's restarts that a budget was charged for.
     pub fn charged_restarts(&self) -> u64 {
         self.restarts.values().sum()
     }
 
-    /// Its restarts after it had ended by itself, whoever paid for them.
+    /// The number of charged restarts, plus the uncharged ones that followed neither a stop nor a node loss.
     pub fn own_restarts(&self) -> u64 {
         let is_own = |class: &CauseClass| !matches!(class, CauseClass::Stopped | CauseClass::NodeLost);
         let free = self.free_restarts.iter().filter(|(class, _)| is_own(class));
         self.charged_restarts() + free.map(|(_, count)| count).sum::<u64>()
     }
 
-    /// Why its last run ended.
+    /// Why the member's last run ended.
     pub fn last_cause(&self) -> Option<&CauseChain> {
         self.history.last().map(|entry| entry.cause.as_ref())
     }
 }
 
 impl StopReason {
-    /// In words, as the cause of an ending says it.
+    /// The text for this reason in the cause of a stopped run.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Operator => "stopped by operator",

@@ -11,9 +11,10 @@ use super::{Run, Stage};
 /// What an outage of its node means for a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOutage {
-    /// With `stop_after`: that time, and the longest `shutdown` that the run's node may have been given. `None` means `"continue"`.
+    /// The value of `stop_after`, and the longest `shutdown` that the run's node may have received. It is `None` for
+    /// `on_disconnect = "continue"`.
     pub stop_after: Option<(Duration, Duration)>,
-    /// While the run is unreachable: the time from which it counts as ended. It has a timer then.
+    /// The cluster time from which the run counts as ended. It is set, with a timer, while the run is unreachable.
     pub lost_at: Option<Duration>,
     /// The lost run that this one replaces, until this one has started.
     pub replaces: Option<CutOffCopy>,
@@ -22,18 +23,18 @@ pub struct RunOutage {
 /// A run with `on_disconnect = "continue"` that counts as lost, but may still be running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutOffCopy {
-    /// Its number.
+    /// The number of the run.
     pub incarnation: Incarnation,
-    /// Its node.
+    /// The node that was cut off.
     pub node: NodeName,
-    /// When it was assigned.
+    /// The cluster time at which the run was assigned.
     pub since: Duration,
-    /// How far it was.
+    /// The last progress that the runner reported.
     pub stage: Stage,
 }
 
 impl RunOutage {
-    /// The value for a new run of this spec.
+    /// The outage settings for a new run of this spec. It is `None` if `on_disconnect` is `"stop"` or `"keep"`.
     pub(crate) fn of(spec: &ProcessSpec) -> Option<Box<Self>> {
         let stop_after = match spec.on_disconnect {
             OnDisconnect::Stop | OnDisconnect::Keep => return None,
@@ -43,7 +44,8 @@ impl RunOutage {
         Some(Box::new(Self { stop_after, lost_at: None, replaces: None }))
     }
 
-    /// The run goes on with this spec. A shorter `shutdown` may never reach the node, so the longest one counts.
+    /// Records that the run continues under a new spec. A shorter `shutdown` may never reach the node, so the longest
+    /// one counts.
     pub(crate) fn allow_for(&mut self, spec: &ProcessSpec) {
         if let Some((_, grace)) = &mut self.stop_after {
             *grace = grace_of(spec).max(*grace);
@@ -52,7 +54,7 @@ impl RunOutage {
 }
 
 impl Run {
-    /// Whether it was assigned with `on_disconnect = "continue"`.
+    /// Whether the run was assigned with `on_disconnect = "continue"`.
     pub fn continues(&self) -> bool {
         self.outage.as_ref().is_some_and(|outage| outage.stop_after.is_none())
     }
@@ -67,13 +69,14 @@ impl Run {
         self.outage.as_ref()?.lost_at
     }
 
-    /// The copy that goes on instead of this run if its node returns now.
+    /// The lost run that continues instead of this one if its node returns now.
     pub fn replaces(&self) -> Option<&CutOffCopy> {
         self.outage.as_ref()?.replaces.as_ref().filter(|_| self.stopping.is_none())
     }
 }
 
-/// The check of a spec refuses an infinite `shutdown` with `stop_after`.
+/// The time that a run gets to shut down. The fallback is unused, because a valid spec with `stop_after` has a finite
+/// `shutdown`.
 fn grace_of(spec: &ProcessSpec) -> Duration {
     spec.shutdown.limit().unwrap_or(MAX_TIME)
 }

@@ -1,11 +1,11 @@
-//! What is planned for a run that still serves. `tree/turns.rs` has the rules.
+//! The planned restart or move of a run that still serves. `tree/turns.rs` has the rules.
 
 use pando_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
 use super::{Run, Stage};
 
-/// The planned stop of a run. It ends with that run.
+/// The planned stop of a run. The plan is dropped when that run ends.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunPlan {
     /// What an operator has asked for. It is `None` if the run only has to leave a drained node.
@@ -14,19 +14,19 @@ pub struct RunPlan {
     pub destination: Option<Destination>,
 }
 
-/// What an operator has asked of a run.
+/// An operator's request to restart or move a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
-    /// It is to restart when its turn comes.
+    /// The run restarts when its turn comes.
     Restart,
-    /// It is to move to its destination when its turn comes.
+    /// The run moves to its destination when its turn comes.
     Move,
 }
 
 /// The node that is to take the next run of a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {
-    /// The node.
+    /// The name of the node.
     pub node: NodeName,
     /// Whether that node has the files of the child.
     pub files: FileArrival,
@@ -35,28 +35,28 @@ pub struct Destination {
 /// Whether a node has the files of a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileArrival {
-    /// The node is asked to get them.
+    /// The leader asks the node to fetch the files.
     Awaited,
-    /// The node has failed to get them for this reason, and is asked again.
+    /// The node has failed to fetch the files for this reason, and is asked again.
     Failed(String),
-    /// The node has them, or the child needs none.
+    /// The node has the files, or the child needs none.
     Arrived,
 }
 
 impl RunPlan {
-    /// The child has got other files, which its destination has to fetch too.
+    /// Makes the destination fetch the files again, because the child's files have changed.
     pub(crate) fn forget_files(&mut self) {
         self.destination.iter_mut().for_each(|destination| destination.files = FileArrival::Awaited);
     }
 }
 
 impl Run {
-    /// Whether it is ready, passes its checks and is not being stopped.
+    /// Whether the run is ready, passes its checks and is not being stopped.
     pub fn serves(&self) -> bool {
         matches!(self.stage, Stage::Ready { .. }) && self.stopping.is_none() && !self.fails_a_check()
     }
 
-    /// What an operator has asked of it, unless it is being stopped already.
+    /// The restart or move that an operator has requested, unless the run is being stopped already.
     pub fn wish(&self) -> Option<Wish> {
         self.plan.as_ref().filter(|_| self.stopping.is_none())?.wish
     }

@@ -1,4 +1,4 @@
-//! What the specs of all trees say about other members and about the nodes.
+//! An index of the dependencies between members, and of the pools that run on every node.
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::Path;
@@ -7,7 +7,7 @@ use pando_protocol::spec::TreeSpec;
 use crate::state::cluster::Cluster;
 use crate::state::subtree::{entries_within, upwards};
 
-/// It is derived from the specs of the trees.
+/// The index, which is derived from the specs of all trees.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     /// For each dependency, the members whose `after` names it.
@@ -17,7 +17,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Follows a tree from its old spec to its new one.
+    /// Replaces the entries of a tree's old spec with those of its new spec.
     pub fn replace(&mut self, old: Option<&TreeSpec>, new: Option<&TreeSpec>) {
         for (holder, needed) in old.into_iter().flat_map(links) {
             let holders = self.dependents.entry(needed.clone()).or_default();

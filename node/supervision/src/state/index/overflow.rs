@@ -1,7 +1,7 @@
 //! Children that wait below a colocated supervisor whose other children already run, as after scaling a pool beyond its node.
 //!
-//! The running children end and start all the time. Each such supervisor therefore has a queue of its own, from which its needs
-//! follow without a look at each waiting child.
+//! The running children end and start all the time. Each such supervisor therefore has a queue of its own, so that its
+//! placement requests can be computed without visiting each waiting child.
 
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};
@@ -19,7 +19,7 @@ use crate::state::subtree::{upwards, within};
 pub(crate) struct Colocated(OrdMap<Path, RequestQueue>);
 
 impl Colocated {
-    /// Replaces the entry of a member; `None` if it does not wait.
+    /// Replaces the entry of a member. `turn` is `None` if the member does not wait.
     pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Ticket>) {
         let holds = |by: &Path| self.0.get(by).is_some_and(|queue| queue.contains(path));
         if !self.0.is_empty()
@@ -41,7 +41,8 @@ impl Colocated {
         }
     }
 
-    /// The overflow of a supervisor. `None` unless it runs on one node, keeps no places, and only single processes wait.
+    /// The waiting children of the colocated supervisor `by`. It is `None` unless all runs below `by` are on one node,
+    /// nothing there has a reservation, and only single processes wait.
     pub fn overflow(&self, cluster: &Cluster, by: &Path) -> Option<Overflow> {
         let queue = self.0.get(by).filter(|queue| queue.lines().all(|(request, _)| request.first().is_some()))?;
         let sessions = || cluster.nodes.values().flat_map(|node| node.sessions.values());
@@ -57,17 +58,17 @@ impl Colocated {
     }
 }
 
-/// The children that wait for room beside the running ones.
+/// The children that wait for free slots on the node of their running siblings.
 pub(crate) struct Overflow {
     queue: RequestQueue,
     /// The node of the running children.
     node: NodeName,
-    /// The least that another node needs to take all children.
+    /// The minimum that another node must offer to take all children.
     to_move: PlacementRequest,
 }
 
 impl Overflow {
-    /// The entry of the supervisor in the queue of the cluster.
+    /// The supervisor's entry in the cluster-wide queue.
     pub(super) fn entry(self, by: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         let first = self.queue.lines().filter_map(|(_, line)| line.get_min()).min()?;
         let requests = self.queue.lines().map(|(request, _)| request.only_on(&self.node)).chain([self.to_move]);

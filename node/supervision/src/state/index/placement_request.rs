@@ -1,7 +1,7 @@
-//! The room without which it is pointless to look for a place.
+//! Placement requests: the free slots that must exist before it is worth trying to place a child or group.
 //!
-//! A need may ask for less than placement does, which costs a failed try. It must never ask for more, or a child would wait
-//! although it fits.
+//! A request may ask for less than placement needs, which costs a failed try. It must never ask for more, or a child
+//! would wait although it fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +16,18 @@ use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
 use crate::state::queries::{free, has_its_last_run, is_to_run};
 
-/// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
-/// The default needs nothing and is always met.
+/// The pieces that must all fit on nodes, each with its count. The piece with the most labels comes first. The default
+/// request is empty and is always met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlacementRequest(Vec<(Piece, u64)>);
 
-/// Room on one node.
+/// A number of free slots on a single node, and the conditions that this node must meet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Piece {
     /// The labels that the node must have, sorted.
     pub labels: Vec<Label>,
     pub slots: u64,
-    /// The only node that can provide it; `None` if any node can.
+    /// The only node that may provide the slots. It is `None` if any node may.
     node: Option<NodeName>,
     /// The newest feature that the node must know.
     feature: Option<Feature>,
@@ -36,7 +36,7 @@ pub(super) struct Piece {
 }
 
 impl PlacementRequest {
-    /// What the next run of a process needs, or the next generation of a group that is not colocated.
+    /// The request for the next run of a process, or for the next generation of a group that is not colocated.
     pub fn to_start(cluster: &Cluster, path: &Path) -> Self {
         if let Some(process) = cluster.process(path) {
             return if process.reservation.is_some() {
@@ -48,7 +48,7 @@ impl PlacementRequest {
         Self::of_all(cluster, &processes_to_start(cluster, path))
     }
 
-    /// What these processes need if all of them must find a place at once.
+    /// The request for placing all these processes at once.
     pub fn of_all(cluster: &Cluster, starting: &[Path]) -> Self {
         if any_has_reservation(cluster, starting) {
             return Self::default();
@@ -69,7 +69,8 @@ impl PlacementRequest {
         Self(pieces)
     }
 
-    /// The alternatives below a colocated supervisor: room for everything, or room for one waiter beside the running children.
+    /// The alternative requests of a colocated supervisor: slots for all its children, or slots for one waiting child
+    /// or group on the node of the running children.
     pub fn to_start_together(cluster: &Cluster, by: &Path, waiters: &BTreeSet<Ticket>) -> Vec<Self> {
         let starts_nothing = |Ticket { path, .. }: &Ticket| {
             cluster.supervisor(path).is_some() && processes_to_start(cluster, path).is_empty()
@@ -86,7 +87,8 @@ impl PlacementRequest {
         })
     }
 
-    /// The alternatives of a supervisor that is apart: room for everything, or room for the rest on one of its nodes.
+    /// The alternative requests of a colocated supervisor whose children are on several nodes: slots for all children,
+    /// or slots for the remaining children on one of those nodes.
     pub fn to_gather(cluster: &Cluster, by: &Path) -> Vec<Self> {
         if !is_apart(cluster, by) {
             return vec![Self::default()];
@@ -108,7 +110,7 @@ impl PlacementRequest {
         pieces.chain([Piece::of(cluster, &all, None)]).map(Self::from).collect()
     }
 
-    /// Room on one node for these processes and for so many times each of the other needs.
+    /// The request for one node that can take these processes and also `others`, each as many times as its count says.
     pub fn on_one_node<'a>(
         cluster: &Cluster,
         paths: impl Iterator<Item = &'a Path>,
@@ -128,14 +130,14 @@ impl PlacementRequest {
         all.into()
     }
 
-    /// The same need, which only this node can meet.
+    /// A copy of the request that only this node can meet.
     pub fn only_on(&self, node: &NodeName) -> Self {
         Self(
             self.0.iter().map(|(piece, count)| (Piece { node: Some(node.clone()), ..piece.clone() }, *count)).collect(),
         )
     }
 
-    /// Sorts before every need whose first piece has these labels.
+    /// A lower bound for range searches. It sorts before every request whose first piece has these labels.
     pub fn least_with(labels: &[Label]) -> Self {
         Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])
     }
@@ -144,7 +146,7 @@ impl PlacementRequest {
         self.0.first().map(|(piece, _)| piece)
     }
 
-    /// Whether the nodes have room for each kind of piece, and enough slots for all pieces together.
+    /// Whether each kind of piece fits often enough, and the nodes have enough free slots for all pieces together.
     pub fn is_met(&self, cluster: &Cluster) -> bool {
         count_visit();
         let has_enough = |(piece, count): &(Piece, u64)| {
@@ -164,7 +166,7 @@ impl From<Piece> for PlacementRequest {
 }
 
 impl Piece {
-    /// The room that the processes among `paths` take together.
+    /// The piece that the processes among `paths` need to run together on one node.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
         let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
         let mut abilities = NodeAbilities::default();
@@ -186,7 +188,7 @@ impl Piece {
     }
 }
 
-/// The nodes that take work.
+/// The nodes that accept new runs, because they are up and not drained.
 pub(crate) fn open_nodes(cluster: &Cluster) -> impl Iterator<Item = (&NodeName, &Node)> {
     cluster
         .nodes

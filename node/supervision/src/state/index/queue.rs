@@ -1,4 +1,4 @@
-//! A queue with one line for each need. If a need is not met, the whole line is skipped.
+//! A queue with one line for each distinct placement request. If a request is not met, its whole line is skipped.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -13,16 +13,16 @@ use crate::state::cluster::{Cluster, Node};
 use crate::state::queries::free;
 use crate::state::subtree::entries_within;
 
-/// A position in a queue. The least turn goes first.
+/// A position in a queue. The lowest ticket goes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
-    /// Whether it comes after all turns that do not yield.
+    /// Whether the ticket has low priority, and so comes after all tickets that do not yield.
     pub yields: bool,
     pub order: u64,
     pub path: Path,
 }
 
-/// Members that wait for room. A member with alternative needs stands in several lines.
+/// The members that wait for free slots. A member with alternative requests is in several lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RequestQueue {
     lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
@@ -78,7 +78,8 @@ impl RequestQueue {
     pub fn pass(&self, cluster: &Cluster) -> Pass {
         let mut requests = BTreeSet::new();
         if let Some((least, _)) = self.lines.get_min() {
-            requests.insert(least); // The line that needs nothing sorts first, and it is met even if no node is up.
+            // The line of the empty request sorts first, and that request is met even if no node is up.
+            requests.insert(least);
             open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut requests));
         }
         let head = |request: &Arc<PlacementRequest>| {
@@ -92,8 +93,8 @@ impl RequestQueue {
         }
     }
 
-    /// Finds the needs whose first piece fits `node` and has a list of labels that begins with `labels`. The search follows the
-    /// labels of the node, so it never visits the needs for other labels.
+    /// Finds the requests whose first piece fits `node` and has a list of labels that begins with `labels`. The search
+    /// follows the labels of the node, so it never visits the requests for other labels.
     fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<PlacementRequest>>) {
         let from = self.lines.range(Arc::new(PlacementRequest::least_with(labels))..);
         let mut from = from.filter_map(|(request, _)| Some((request, request.first()?))).peekable();
@@ -114,13 +115,13 @@ impl RequestQueue {
     }
 }
 
-/// One pass over a queue, in the order of the turns.
+/// One pass over a queue, in the order of the tickets.
 pub(crate) struct Pass {
     lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
-    /// The next turn of each line that is still open.
+    /// The next ticket of each line that has not been skipped or finished.
     heads: BTreeSet<(Ticket, Option<Arc<PlacementRequest>>)>,
     last: Option<Ticket>,
-    /// The only node whose room counts; `None` for all nodes.
+    /// The only node whose free slots count. It is `None` if all nodes count.
     node: Option<NodeName>,
 }
 
@@ -129,12 +130,12 @@ impl Pass {
         Self { node: Some(node), ..self }
     }
 
-    /// Visits an entry even if its need is not met.
+    /// Makes the pass visit this entry even if its request is not met.
     pub fn include(&mut self, turn: &Ticket) {
         self.heads.insert((turn.clone(), None));
     }
 
-    /// The next entry whose need is met now.
+    /// The next entry whose request is met now.
     pub fn next(&mut self, cluster: &Cluster) -> Option<Path> {
         loop {
             let (turn, request) = self.heads.pop_first()?;

@@ -1,4 +1,4 @@
-//! Finds the child that a supervisor waits for, without looking at the same siblings again in each step.
+//! Finds the child that a supervisor waits for, without visiting the same siblings again in each step.
 //!
 //! The first search takes all children as candidates. A search drops each candidate that does not match, and a child becomes a
 //! candidate again when it changes. The result is always that of a search through all children, so a voter that has just loaded a
@@ -16,10 +16,10 @@ use crate::state::subtree::{name_below, within};
 use crate::state::transition::Transition;
 use crate::state::working_state::WorkingState;
 
-/// For so few children, a plain search is cheaper than keeping candidates.
+/// Up to this number of children, a plain search is cheaper than keeping candidates.
 const FEW: usize = 12;
 
-/// What a search looks for.
+/// The kind of child that a search looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sought {
     /// The first child that later members of a group have to wait for.
@@ -46,7 +46,8 @@ impl Sought {
 #[derive(Clone, Default)]
 pub(crate) struct Candidates {
     searches: OrdMap<(Path, Sought), OrdSet<usize>>,
-    /// The children that may still run under a session that shuts down. It must be cleared if such a session gains a run.
+    /// The positions of the children that may still run under a session that shuts down, by supervisor and session.
+    /// This must be cleared if such a session gains a run.
     pub shutdowns: OrdMap<Path, OrdMap<SessionId, OrdSet<usize>>>,
 }
 
@@ -75,7 +76,8 @@ impl Candidates {
 }
 
 impl WorkingState<'_> {
-    /// The last child of a supervisor at or below which something runs under a session that shuts down.
+    /// The last child of a supervisor that has a run, at or below it, under this session. The session must be shutting
+    /// down.
     pub fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
         let (children, runs) = (self.supervisor(path)?.children.clone(), self.session(node, id)?.assigned.clone());
         let all = || {
@@ -96,7 +98,8 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// Searches the children of a supervisor between two commands. Reports use this: it takes the candidates and leaves them as they are.
+    /// Searches the children of a supervisor for a report, between two commands. It uses the candidates without
+    /// changing them.
     pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
         let children = &self.supervisor(path)?.children;
         let mut ids: Box<dyn DoubleEndedIterator<Item = _>> =

@@ -18,10 +18,10 @@ type Siblings = (Path, String);
 pub(crate) struct Spread {
     children: OrdMap<Path, (Siblings, NodeName)>,
     counts: OrdMap<Siblings, OrdMap<NodeName, u32>>,
-    /// The node of each child whose name is a number, and how many of them each supervisor has on each node.
+    /// The node of each child whose name is a number, as in a pool. `worker_counts` counts them by supervisor and node.
     workers: OrdMap<Path, NodeName>,
     worker_counts: OrdMap<(Path, NodeName), u32>,
-    /// The destinations of runs without a reservation, and how many each node is for.
+    /// The destination of each run that is to move and has no reservation yet. `incoming` counts them by node.
     destinations: OrdMap<Path, NodeName>,
     incoming: OrdMap<NodeName, u32>,
 }
@@ -80,13 +80,14 @@ impl Spread {
     }
 }
 
-/// The node on which a process counts.
+/// The node on which a process is counted: that of its reservation, else its destination, else that of its run.
 fn next_node(process: &Process) -> Option<&NodeName> {
     let run = if let ProcessPhase::Assigned(run) = &process.phase { Some(run) } else { None };
     process.reservation.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
 }
 
-/// Whether a run is being stopped does not matter here, because that does not update the counts.
+/// The destination of a run. Unlike `Run::destination`, this includes stopping runs, because a stop does not update the
+/// counts.
 fn planned_node(run: &Run) -> Option<&NodeName> {
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
@@ -97,7 +98,8 @@ fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
 }
 
 impl WorkingState<'_> {
-    /// Must follow each change of the spec, the node or the reservation of a process: the next placement reads the counts.
+    /// Updates the counts that placement reads. Call this after each change to the spec, node or reservation of a
+    /// process.
     pub fn update_spread(&mut self, path: &Path) {
         if let Some(member) = self.0.members.get(path) {
             self.0.index.spread.update(path, member);
@@ -106,7 +108,7 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// For each of `nodes`, the other workers of the pool of a child on that node. Older rules do not count them.
+    /// For each of `nodes`, the number of other workers of this child's pool on it. Before version 7, all counts are 0.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
         let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
         let Spread { workers, worker_counts, .. } = &self.index.spread;
@@ -125,12 +127,12 @@ impl Cluster {
         found
     }
 
-    /// The runs that are to move to a node and have no reservation there yet.
+    /// The number of runs that are to move to a node and have no reservation there yet.
     pub(crate) fn incoming(&self, node: &NodeName) -> u32 {
         self.index.spread.incoming.get(node).copied().unwrap_or(0)
     }
 
-    /// For each of `nodes`, the siblings of a child on all nodes with the same value of the label `key`.
+    /// For each of `nodes`, the number of this child's siblings on the nodes that share its value of the label `key`.
     pub(crate) fn siblings_near(&self, path: &Path, key: &str, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
         let Spread { children, counts, .. } = &self.index.spread;
         let own = children.get(path).map(|(_, node)| node);

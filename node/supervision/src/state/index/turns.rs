@@ -1,4 +1,5 @@
-//! Finds the workers that wait for a turn, and those that are away, without visiting the rest of their pool.
+//! Finds the workers that wait for their turn to restart or move, and those that are unavailable, without visiting the
+//! rest of their pool.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use crate::state::cluster::{Cluster, DownReason, FileArrival, Member, ProcessPha
 use crate::state::subtree::within;
 use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
 
-/// What planned work needs to know. Each entry follows from one member, and `due` from the other entries.
+/// The index for planned restarts and moves. Each entry is derived from one member, except that `due` is derived from
+/// the other entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Turns {
     away: OrdSet<Path>,
@@ -25,7 +27,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// The workers of pools that should serve and do not. Those on a silent node are missing.
+    /// The workers of pools that should serve and do not. Workers on a silent node are not included.
     pub fn away(&self) -> &OrdSet<Path> {
         &self.away
     }
@@ -55,17 +57,18 @@ impl Turns {
         &self.fetching
     }
 
-    /// The pools and single children that have a run which waits, and few enough workers away.
+    /// The pools and single children that have a run waiting for its turn, and fewer than `at_once` unavailable
+    /// workers.
     pub fn due(&self) -> &OrdSet<Path> {
         &self.due
     }
 
-    /// When the rest of a pool ends.
+    /// The times at which the pause between two turns of a pool ends.
     pub fn timers(&self) -> &OrdSet<(Duration, Path)> {
         &self.timers
     }
 
-    /// The runs at and below `top` that wait for a turn. Restarts come first, because they need no room.
+    /// The runs at and below `top` that wait for a turn. Restarts come first, because they need no free slots.
     pub fn waiting<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Path> {
         [&self.restarts, &self.leavers, &self.moves].into_iter().flat_map(|set| within(set, top))
     }
@@ -80,7 +83,7 @@ impl Turns {
         if self.is_idle() && self.due.is_empty() {
             return;
         }
-        // A worker that is gone no longer knows its pool.
+        // Check each parent too, because the pool of a deleted worker can no longer be found through the state.
         let takers = changed.flat_map(|path| [Some(path.clone()), path.parent()]).flatten();
         for at in BTreeSet::from_iter(takers) {
             let has_room = || within(&self.away, &at).nth(pace_of(cluster, &at).at_once as usize - 1).is_none();
@@ -122,7 +125,7 @@ impl Turns {
     }
 }
 
-/// Changes the set only if that is needed, because a change copies parts of it.
+/// Adds or removes a path. It writes only if the set changes, because a write copies parts of a shared set.
 fn set(paths: &mut OrdSet<Path>, path: &Path, is_in: bool) {
     match (paths.contains(path), is_in) {
         (false, true) => _ = paths.insert(path.clone()),

@@ -1,4 +1,5 @@
-//! What was sent, as a mailbox keeps it: a million of them wait at times, most with nothing but a payload.
+//! The content of a message in a mailbox. It is stored compactly, because a million messages may wait, and most have
+//! only a payload.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,36 +9,36 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{Headers, MESSAGE_OVERHEAD, Payload};
 use serde::{Deserialize, Serialize};
 
-/// What was sent. What stands beside the payload takes no room where there is none.
+/// The payload of a message and its metadata. Empty metadata needs no allocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredContent", into = "StoredContent")]
 pub struct Content {
-    /// Its payload.
+    /// The payload that the sender gave.
     pub payload: Payload,
-    /// When it was taken in.
+    /// When the message was enqueued, in cluster time.
     pub at: Duration,
-    /// The same by the wall clock, in milliseconds since the Unix epoch.
+    /// When the message was enqueued, in milliseconds since the Unix epoch.
     pub wall: u64,
-    /// `None` where it is the default one.
+    /// The metadata. It is `None` if all its fields are empty.
     label: Option<Arc<MessageLabel>>,
 }
 
-/// What a sender may say beside the payload.
+/// The optional metadata that a sender may add to a payload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageLabel {
-    /// The producer's id, where it gave one.
+    /// The id that the sender gave, if any.
     pub id: Option<Arc<str>>,
     /// The headers.
     pub headers: Headers,
-    /// Who gets the reply: the sender, by the name in its certificate. `None`: nobody waits for one.
+    /// The name in the sender's certificate, if the sender waits for a reply.
     pub asks: Option<NodeName>,
-    /// Its key.
+    /// The key. Messages with the same key run one at a time.
     pub key: Option<Arc<str>>,
-    /// How long it may wait after it was enqueued.
+    /// How long the message may wait after it was enqueued.
     pub expires: Option<Duration>,
 }
 
-/// The same as it stands in snapshots.
+/// The form in which snapshots store a [`Content`].
 #[derive(Serialize, Deserialize)]
 struct StoredContent {
     id: Option<Arc<str>>,
@@ -56,44 +57,44 @@ static NO_LABEL: MessageLabel =
     MessageLabel { id: None, headers: Headers::new(), asks: None, key: None, expires: None };
 
 impl Content {
-    /// What was taken in at `at`, by the wall clock `wall`.
+    /// The content of a message that was enqueued at the cluster time `at` and the wall-clock time `wall`.
     pub fn new(payload: Payload, label: MessageLabel, at: Duration, wall: u64) -> Self {
         let label = (label != NO_LABEL).then(|| Arc::new(label));
         Self { payload, at, wall, label }
     }
 
-    /// What its sender said beside the payload.
+    /// The metadata that the sender added to the payload.
     pub fn label(&self) -> &MessageLabel {
         self.label.as_deref().unwrap_or(&NO_LABEL)
     }
 
-    /// The producer's id, where it gave one.
+    /// The id that the sender gave, if any.
     pub fn id(&self) -> Option<&Arc<str>> {
         self.label().id.as_ref()
     }
 
-    /// Its key.
+    /// The key of the message, if it has one.
     pub fn key(&self) -> Option<&Arc<str>> {
         self.label.as_ref()?.key.as_ref()
     }
 
-    /// When it expires, in cluster time.
+    /// When the message expires, in cluster time.
     pub fn expiry(&self) -> Option<Duration> {
         Some(self.at + self.label.as_ref()?.expires?)
     }
 
-    /// The same content, which never expires.
+    /// A copy of the content that never expires.
     pub(crate) fn without_expiry(&self) -> Self {
         let label = MessageLabel { expires: None, ..self.label().clone() };
         Self::new(self.payload.clone(), label, self.at, self.wall)
     }
 
-    /// The id under which people see it: the producer's, or one made of its number.
+    /// The id that users see: the one that the sender gave, or else `#` and the message number.
     pub fn shown_id(&self, number: u64) -> String {
         self.id().map_or_else(|| format!("#{number}"), ToString::to_string)
     }
 
-    /// What it counts against bounds of bytes.
+    /// The bytes that the content counts against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
         let MessageLabel { id, headers, asks: _, key, expires: _ } = self.label();
         let headers: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();

@@ -11,35 +11,36 @@ use super::{Mailbox, State};
 /// The keys of a mailbox. Snapshots store each state as a part of its own. The rest follows from messages and dead letters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// The keys that have messages, or that a dead letter holds.
+    /// The queue of each key that has messages or is blocked by a dead letter.
     pub lines: OrdMap<Arc<str>, KeyLine>,
     /// The state of each key that has one.
     pub states: OrdMap<Arc<str>, Payload>,
-    /// What the states count against `max_bytes`.
+    /// The bytes that the states count against `max_bytes`.
     pub state_bytes: u64,
     /// The number of messages in [`State::Behind`].
     pub behind: u64,
-    /// The number of dead letters that hold their key.
+    /// The number of dead letters that block their key.
     pub held: u64,
 }
 
 /// The messages of one key, by their numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyLine {
-    /// The only message that a worker may get, or the dead letter that holds the key.
+    /// The only message of the key that a worker may get, or the dead letter that blocks the key.
     pub first: u64,
-    /// The other messages, by the place in [`State::Behind`].
+    /// The other messages, by their position in [`State::Behind`].
     pub behind: OrdMap<u64, u64>,
 }
 
 impl Keys {
-    /// The state of a message that joins the end of its key now. It is `None` if the key has no other message.
+    /// The [`State`] for a message that is appended to the queue of its key. It is `None` if the key has no other
+    /// message.
     pub(crate) fn place_at_end(&self, key: &str) -> Option<State> {
         let last = self.lines.get(key)?.behind.get_max();
         Some(State::Behind(last.map_or(0, |(place, _)| place + 1)))
     }
 
-    /// Notes a message in its line.
+    /// Adds a message to the queue of its key.
     pub fn note_message(&mut self, key: &Arc<str>, number: u64, state: State) {
         let line = self.lines.entry(key.clone()).or_default();
         if let State::Behind(place) = state {
@@ -50,7 +51,7 @@ impl Keys {
         }
     }
 
-    /// Notes that a dead letter holds its key.
+    /// Records that a dead letter blocks its key.
     pub fn note_holder(&mut self, key: &Arc<str>, number: u64) {
         self.lines.entry(key.clone()).or_default().first = number;
         self.held += 1;
@@ -68,7 +69,7 @@ impl Keys {
 }
 
 impl Mailbox {
-    /// Its keys in numbers.
+    /// The counts and sizes that describe the keys of this mailbox.
     pub fn key_summary(&self) -> KeySummary {
         let mut summary = KeySummary::default();
         (summary.states, summary.state_bytes) = (self.keys.states.len() as u64, self.keys.state_bytes);
@@ -76,7 +77,7 @@ impl Mailbox {
         summary
     }
 
-    /// The state that a message meets if it runs now.
+    /// The current state of a key, which a worker gets together with a message of that key.
     pub fn state_of(&self, key: Option<&Arc<str>>) -> Option<Payload> {
         self.keys.states.get(key?).cloned()
     }

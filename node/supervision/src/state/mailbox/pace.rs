@@ -7,38 +7,40 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A worker is delivered ahead what it settles in this time of the cluster: some round trips through the log.
+/// A worker's buffer holds as many messages as it settles in this cluster time, which covers a few round trips through
+/// the log.
 pub const AHEAD_FOR: Duration = Duration::from_millis(25);
-/// Most messages that are delivered ahead. So many more are accused when a node is lost.
+/// The maximum number of buffered messages per worker. A larger buffer would put more messages under suspicion if the
+/// node is lost.
 pub const MOST_AHEAD: u32 = 1_000;
-/// Of a worker that settled nothing for so long nothing is known: it gets nothing more ahead.
+/// If a worker settles nothing for this long, its pace counts as unknown and it gets no further buffer.
 const REST: Duration = AHEAD_FOR.saturating_mul(4);
 
-/// How quickly a run of a worker settles.
+/// Measures how quickly the run of a worker settles messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
-    /// Since when settlements are counted.
+    /// The start of the current measurement, in cluster time.
     pub since: Duration,
-    /// Messages settled since.
+    /// The number of messages that were settled in the current measurement.
     pub settled: u32,
-    /// Messages that it is delivered ahead.
+    /// The number of messages that the run gets beyond its prefetch.
     pub ahead: u32,
-    /// Messages were counted once for as long as it takes: its pace is known.
+    /// Whether the pace is known, usually because one full measurement has finished.
     pub known: bool,
 }
 
 impl Pace {
-    /// Of a run that is ready from `now` on.
+    /// The unknown pace of a run that becomes ready `now`.
     pub fn new(now: Duration) -> Self {
         Self { since: now, settled: 0, ahead: 0, known: false }
     }
 
-    /// Of a run that left what it was delivered ahead.
+    /// The pace of a run that was too slow for its buffer, so that its node returned messages untouched.
     pub fn slow(now: Duration) -> Self {
         Self { known: true, ..Self::new(now) }
     }
 
-    /// It settles a message.
+    /// Counts one settled message, and computes the size of the buffer again if the measurement is complete.
     pub fn settle(&mut self, now: Duration) {
         self.settled = self.settled.saturating_add(1);
         let passed = now.saturating_sub(self.since);
@@ -47,20 +49,20 @@ impl Pace {
             let ahead = u32::try_from(ahead).unwrap_or(u32::MAX).min(MOST_AHEAD);
             *self = Self { since: now, settled: 0, ahead, known: true };
         } else if !self.known {
-            // At its start, nobody need wait for the end of that time to know that it settles at least so many in it. Later on it may be
-            // one that settles many at once, now and then.
+            // During the first measurement, the count so far is a safe lower bound, so the buffer can grow at once.
+            // Later counts are not used early, because a worker may settle its messages in rare bursts.
             self.ahead = self.settled.min(MOST_AHEAD);
         }
     }
 
-    /// It gets a message while it holds none.
+    /// Restarts a stale measurement. Call this when the run gets a message while it holds none.
     pub fn begin(&mut self, now: Duration) {
         if self.is_stale(now) {
             *self = Self::new(now);
         }
     }
 
-    /// Whether it settled nothing of late, so that nothing is known of its pace.
+    /// Whether the run has settled nothing recently, so that its pace is unknown.
     pub fn is_stale(&self, now: Duration) -> bool {
         now.saturating_sub(self.since) >= REST
     }

@@ -12,7 +12,7 @@ use super::{Mailbox, Worker};
 pub struct WorkerIndex {
     /// The sick workers that can take a message now.
     pub(crate) sick_and_free: OrdSet<Path>,
-    /// The workers that are not sick, and get nothing beside the messages that they hold.
+    /// The workers that are not sick, and get no other message while they try the ones they hold in isolation.
     pub(crate) taken: OrdSet<Path>,
     /// The workers that get no messages until a run has lasted a second.
     pub(crate) quiet: OrdSet<Path>,
@@ -28,7 +28,7 @@ impl WorkerIndex {
         index
     }
 
-    /// Adds or removes the entries that a worker in this state has.
+    /// Adds the index entries for this state of a worker, or removes them if `is_listed` is false.
     pub(crate) fn set(&mut self, path: &Path, worker: &Worker, is_listed: bool) {
         let is_alone = worker.run.as_ref().is_some_and(|run| run.alone);
         let is_idle = worker.is_ready() && !is_alone && worker.held() == 0 && !worker.is_paused();
