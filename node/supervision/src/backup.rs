@@ -14,10 +14,11 @@ use crate::parts::{Part, parts};
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
 
-/// A piece is larger than this only if it is a single part. It holds at most about as many messages as one request.
+/// The size limit of a piece. Only a piece with a single part can be larger. A piece holds at most about as many
+/// messages as one request.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The state as if all nodes had shut down at the time `wall` and had been removed. This visits every run.
+/// Returns the state as if all nodes had shut down at the time `wall` and had been removed. This visits every run.
 pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     let mut change = Transition::new(&mut cluster, wall);
     // No client would wait for a restored task, and it must not run a second time.
@@ -29,8 +30,8 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     cluster
 }
 
-/// Skips the incarnations and message numbers that other voters may have used in the `seconds` since this state was current.
-/// A restore skips only those since the backup was saved.
+/// Skips the incarnations and message numbers that other voters may have used in the `seconds` since this state was
+/// current. A restore itself skips only the numbers for the time since the backup was saved.
 pub fn skip_unseen_numbers(cluster: &mut Cluster, seconds: u64) {
     let head = &mut cluster.head;
     head.next_incarnation += seconds * restore::INCARNATIONS_A_SECOND;
@@ -52,7 +53,7 @@ pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecEr
     })
 }
 
-/// The parts in a piece; `None` if it is damaged.
+/// Decodes the parts in a piece. Returns `None` if the piece is damaged.
 fn parts_of(piece: &Payload) -> Option<Vec<Part>> {
     let (mut rest, mut parts) = (piece.bytes(), Vec::new());
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! What can be asked of the state, and what comes back.
+//! The commands of the state machine, their outcomes, and the events that they cause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,72 +15,74 @@ use serde::{Deserialize, Serialize};
 use crate::state::event_facts::EventFacts;
 use crate::state::schedules::ScheduleStep;
 
-/// When a batch was proposed.
+/// The time at which a batch was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Cluster time: since the cluster began, by the leaders' monotonic clocks. Never runs backwards once applied.
+    /// The cluster time: the time since the cluster began, by the leaders' monotonic clocks. The applied time never
+    /// goes back.
     pub at: Duration,
-    /// Milliseconds since the Unix epoch by the leader's wall clock. It decides only about tokens and scheduled messages.
+    /// Milliseconds since the Unix epoch by the leader's wall clock. Only decisions about tokens and scheduled messages
+    /// use it.
     pub wall: u64,
 }
 
-/// One log entry: all commands that waited when it was proposed.
+/// One log entry, with all commands that were waiting when it was proposed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// When.
+    /// The time of the proposal.
     pub stamp: Stamp,
-    /// What, in order.
+    /// The commands, in the order in which they are applied.
     pub commands: Vec<Command>,
 }
 
-/// What can be asked of the state. Variants are only ever appended.
+/// An input of the state machine. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Nothing but the time: runs what is due.
+    /// Only advances the cluster time, so that due timers fire.
     Tick,
-    /// A client's change.
+    /// A change that a client requests.
     Write(Write),
     /// A runner asks for a session.
     GrantSession(SessionRequest),
-    /// A session is over.
+    /// Ends a session.
     EndSession {
-        /// Whose.
+        /// The node that has the session.
         node: NodeName,
-        /// Which.
+        /// The session that ends.
         session: SessionId,
-        /// How that is known.
+        /// The proof that the session's children have stopped.
         proof: EndProof,
     },
-    /// A runner tells what happened on its node.
+    /// A runner reports what has happened on its node.
     Observe {
-        /// Whose.
+        /// The runner's node.
         node: NodeName,
-        /// The session.
+        /// The runner's session.
         session: SessionId,
-        /// From 1, by one, in each session.
+        /// The sequence number of the observation. It counts from 1 in each session, without gaps.
         number: u64,
-        /// What happened.
+        /// The runner's report.
         observation: Observation,
     },
-    /// Every voter knows the rules of this version: use them from here on.
+    /// Switches to this version of the rules, which every voter knows.
     RaiseRules(u32),
-    /// Who leads and who votes has changed.
+    /// Records a change of the leader or of the members of the Raft group.
     Stand(ReportedLeadership),
-    /// The program behind this session knows this version of the rules, so it can run children that need it.
+    /// Records the newest rules version that a node's program knows, so that the node can run children that need it.
     NodeKnows {
         /// The node.
         node: NodeName,
-        /// Its current session.
+        /// The node's current session.
         session: SessionId,
-        /// The version.
+        /// The newest version of the rules that the node knows.
         rules: u32,
         /// The limits that the node can enforce.
         #[serde(default, with = "added::KnownEnforces")]
         enforces: Option<Arc<Enforcement>>,
     },
-    /// Moves cron schedules on, and enqueues the scheduled messages that are due by the wall clock of the stamp.
+    /// Advances cron schedules, and enqueues the scheduled messages that are due by the wall clock of the stamp.
     SendDue {
-        /// What the leader has computed for the schedules that are due.
+        /// The next positions that the leader has computed for the due schedules.
         steps: Vec<ScheduleStep>,
         /// Whether a voter has no memory for further messages. Every mailbox then counts as full.
         is_memory_short: bool,
@@ -91,88 +93,89 @@ pub enum Command {
     GrantKnownSession {
         /// The request of the runner.
         request: SessionRequest,
-        /// The version of the rules that it knows.
+        /// The newest version of the rules that the node knows.
         rules: u32,
-        /// The limits that it can enforce.
+        /// The limits that the node can enforce.
         enforces: Option<Arc<Enforcement>>,
     },
-    /// Gives each unreachable run with `stop_after` its whole wait again. A leader proposes it before anything else, and no timer
-    /// runs before it.
+    /// Restarts the countdown of each unreachable run with `stop_after`. A leader proposes this before any other
+    /// command, and no timer fires before it is applied.
     RestartCountdowns,
 }
 
-/// How it is known that nothing of a session runs any more.
+/// The proof that the children of a session have stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndProof {
-    /// Its guard said so, after it had killed everything. The text says how the node process ended.
+    /// The guard has reported that it killed all children. The text says how the node's process ended.
     Obituary(String),
-    /// Its lease and the margin have passed, and the guard kills at the lease.
+    /// The lease and its safety margin have passed. The guard kills the children before the lease ends.
     Lease,
-    /// The same, and the lease was not renewed for at least this long. Since version 7 of the rules.
+    /// Like [`Self::Lease`], with the minimum time for which the lease was not renewed. Since version 7 of the rules.
     Silence(Duration),
 }
 
 impl EndProof {
-    /// The proof of a leader that has waited out this lease, in the form that the rules of this version can read.
+    /// The proof that a lease of this length has expired, in the form that version `rules` can read.
     pub fn of_lease(lease: Duration, rules: u32) -> Self {
         if rules >= added::TIMED_SILENCE.since { Self::Silence(lease) } else { Self::Lease }
     }
 }
 
-/// What applying one command did.
+/// The result of applying one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer to whoever proposed it.
+    /// The answer for the proposer of the command.
     pub outcome: Outcome,
-    /// What happened, for logs, metrics and people. Nobody acts on it.
+    /// The events that the command caused. They serve logs, metrics and users, and trigger no action.
     pub events: Vec<Event>,
 }
 
 /// The answer to a command.
 pub type Outcome = Result<Done, Rejection>;
 
-/// What a command did.
+/// The answer to a command that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Time was taken note of.
+    /// The cluster time was advanced.
     Ticked,
-    /// The change is made.
+    /// The client's change was applied.
     Changed(Changed),
-    /// The session is granted.
+    /// The session with this id was granted.
     Granted(SessionId),
-    /// The session is over.
+    /// The session has ended.
     Ended,
     /// Observations up to this number are applied.
     Observed(u64),
-    /// The rules have this version.
+    /// The cluster now follows this version of the rules.
     Rules(u32),
 }
 
-/// Something that happened.
+/// A record of something that happened in the cluster, as `pando events` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// From 1, by one.
+    /// The sequence number of the event. It counts from 1, without gaps.
     pub number: u64,
-    /// Cluster time.
+    /// The cluster time of the event.
     pub at: Duration,
     /// Wall-clock time in milliseconds since the Unix epoch.
     pub wall: u64,
-    /// The member it is about.
+    /// The member that the event is about.
     pub path: Option<Path>,
-    /// The node it is about.
+    /// The node that the event is about.
     pub node: Option<NodeName>,
-    /// What kind.
+    /// The kind of the event.
     pub kind: EventKind,
-    /// The sentence of an event that rules version 6 already had. It is empty if there are `facts`. Readers call
-    /// [`Self::sentence`].
+    /// The finished sentence, for the events of rules version 6 and earlier. It is empty if the event has `facts`. Call
+    /// [`Self::sentence`] to get the text of any event.
     pub stored_text: String,
-    /// Who made the request that caused it.
+    /// The author of the request that caused the event.
     #[serde(default, with = "added::EventAuthor")]
     pub by: Option<Arc<str>>,
-    /// Whether it has an author, but comes in large numbers. Such events never push other authored ones out.
+    /// Whether the event has an author but is of a frequent kind. Such events never displace other events with an
+    /// author.
     #[serde(default, with = "added::EventIsRoutine")]
     pub is_routine: bool,
-    /// The values from which readers make the sentence.
+    /// The values from which the sentence is formatted when the event is read.
     #[serde(default, with = "added::EventValues")]
     pub facts: Option<Box<EventFacts>>,
 }
@@ -207,15 +210,15 @@ event_kinds! {
     TreeApplied = "tree_applied",
     /// A tree and all its processes are gone.
     TreeDeleted = "tree_deleted",
-    /// A tree's root spent its budget.
+    /// The root of a tree exhausted its restart budget.
     TreeFailed = "tree_failed",
     /// An operator cleared a failed tree.
     TreeCleared = "tree_cleared",
-    /// A supervisor spent its budget.
+    /// A supervisor exhausted its restart budget.
     Escalated = "escalated",
     /// A supervisor is up again.
     SupervisorStarted = "supervisor_started",
-    /// A supervisor ended with its significant children.
+    /// A supervisor ended because its significant children had ended.
     SupervisorEnded = "supervisor_ended",
     /// A run was assigned to a node.
     ChildAssigned = "child_assigned",
@@ -225,7 +228,7 @@ event_kinds! {
     ChildReady = "child_ready",
     /// A run ended.
     ChildExited = "child_exited",
-    /// A child found no room and waits from now on; or many of a tree, told of its root.
+    /// A child began to wait for a node. If many children of a tree do so at once, one event for the root covers them.
     ChildWaiting = "child_waiting",
     /// An operator stopped a member.
     MemberStopped = "member_stopped",
@@ -235,37 +238,37 @@ event_kinds! {
     MemberRestarted = "member_restarted",
     /// A node got a session.
     NodeUp = "node_up",
-    /// A node said that it goes.
+    /// A node reported that it is shutting down.
     NodeLeaving = "node_leaving",
-    /// A node said that nothing runs there any more.
+    /// A node finished its shutdown, and runs no children any more.
     NodeLeft = "node_left",
-    /// A session ended without its node's word.
+    /// A node's session ended without an orderly shutdown.
     NodeLost = "node_lost",
     /// The rules have a new version.
     RulesRaised = "rules_raised",
-    /// A member of a group ended, and others are taken down and started again with it.
+    /// A member of a group ended, so other members are stopped and restarted with it.
     GroupRestarts = "group_restarts",
     /// All members of a group have started, each after the one before was ready.
     GroupStarted = "group_started",
     /// An operator drains a node.
     NodeDrained = "node_drained",
-    /// A drained node takes work again.
+    /// A drained node accepts children again.
     NodeUndrained = "node_undrained",
     /// An operator removed a node that was gone.
     NodeRemoved = "node_removed",
-    /// An operator stopped a member as dangerous to start.
+    /// An operator stopped a member and marked it as dangerous to its nodes.
     MemberQuarantined = "member_quarantined",
-    /// A rule panicked on what was due: a bug. It was left out.
+    /// A rule panicked on a timer or other due work, which was skipped. This is a bug in Pando.
     RulePanicked = "rule_panicked",
-    /// The node of a run that is kept fell silent: nobody knows if it runs, and nothing is started in its place.
+    /// The node of a run that survives a disconnect fell silent. The run may still be alive, so it is not replaced yet.
     ChildUnreachable = "child_unreachable",
-    /// The node of a run that was unreachable is back, and the run with it.
+    /// The node of an unreachable run came back, and the run is still alive.
     ChildReachable = "child_reachable",
     /// A message was set aside as a dead letter.
     MessageDead = "message_dead",
-    /// A worker is taken for sick.
+    /// A worker became sick: it failed or crashed on `suspect_after` different messages in a row.
     WorkerSick = "worker_sick",
-    /// A worker that was taken for sick succeeded with something.
+    /// A sick worker handled a message or was replaced, and is no longer sick.
     WorkerWell = "worker_well",
     /// An operator paused a mailbox.
     MailboxPaused = "mailbox_paused",
@@ -277,15 +280,15 @@ event_kinds! {
     LettersRedriven = "letters_redriven",
     /// An operator purged messages.
     MailPurged = "mail_purged",
-    /// Another node leads.
+    /// Another node became the leader.
     LeaderElected = "leader_elected",
-    /// A node got a vote or lost it, or gets the log from now on or not any more.
+    /// A node joined or left the Raft group, or gained or lost its vote.
     MemberChanged = "member_changed",
     /// An operator created a token.
     TokenCreated = "token_created",
     /// An operator revoked a token.
     TokenRevoked = "token_revoked",
-    /// A tree or a spawned child is to be deleted, or a mailbox to be purged, and that is not complete yet.
+    /// The deletion of a tree or a spawned child, or the purge of a mailbox, was requested and is not complete yet.
     RemovalRequested = "removal_requested",
     /// A rolling update begins, or tries again.
     UpdateStarted = "update_started",
@@ -319,11 +322,11 @@ event_kinds! {
     CertificateRevoked = "certificate_revoked",
 }
 
-/// Who leads and who takes part in Raft.
+/// The leader and the members of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedLeadership {
-    /// The leader; `None` before any was told of.
+    /// The leader, or `None` if none has been reported yet.
     pub leader: Option<NodeName>,
-    /// Everybody who gets the log, and whether it votes.
+    /// The nodes that receive the log, each with whether it votes.
     pub members: BTreeMap<NodeName, bool>,
 }

@@ -1,4 +1,4 @@
-//! Mailboxes: what is in them, who works on it, and what became of it. See `docs/design.md#mailboxes`.
+//! The rules for mailboxes: how messages are sent, delivered, settled and retried. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sending ──► queue ──► delivery ──► (worker) ──► results ──► done: replies, ids
@@ -8,9 +8,10 @@
 //!                 └──────── retry ─────── attempts, sickness ──► dead_letters ──► purging
 //! ```
 //!
-//! The rule of `docs/failed-messages.md` is in `crashes`, `sickness`, `node_losses` and `choice`.
+//! The modules `crashes`, `sickness`, `node_losses` and `choice` implement the rule of `docs/failed-messages.md`.
 //!
-//! A message and its attempts change in the same log entry as the run that ended, so no count can be lost with a node.
+//! One log entry records both the end of a worker's run and the attempts of its messages. So a node loss cannot lose an
+//! attempt count.
 
 mod adoption;
 mod attempts;

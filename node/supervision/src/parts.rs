@@ -1,7 +1,8 @@
-//! The state in parts, so that a snapshot is written and read piece by piece, never as one buffer.
+//! Splits the state into parts, so that a snapshot is written and read piece by piece, never as one buffer.
 //!
-//! No part may outgrow a section of a snapshot ([`pando_protocol::codec::SECTION_LIMIT`]), whatever the cluster holds: one that
-//! did could never be written, and the log behind it never be cut. So whatever there may be thousands of has parts of its own.
+//! No part may be larger than a section of a snapshot ([`pando_protocol::codec::SECTION_LIMIT`]). Otherwise no snapshot
+//! could be written, and the log could never be compacted. So each collection that can have thousands of items is
+//! stored as one part per item.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,65 +32,67 @@ use crate::state::spec_history::KeptSpec;
 pub enum Part {
     /// Counters and clocks: the first part.
     Head(Head),
-    /// A tree as it was applied.
+    /// The spec of a tree, as it was applied.
     Tree(TreeName, Arc<TreeSpec>),
-    /// A supervisor or child without what has parts of its own, which follow.
+    /// A supervisor or child. Its history and its crashes follow as separate parts.
     Member(Path, Arc<Member>),
-    /// A node without what has parts of its own, which follow.
+    /// A node. The runs, reservations and deliveries of its sessions follow as separate parts.
     Node(NodeName, Arc<Node>),
-    /// A child that waits for a place.
+    /// A child or group that waits for a node, with its position in the placement queue.
     Pending(u64, Path),
-    /// When something happens by itself.
+    /// The timer of a member, with the time at which it fires.
     Timer(Duration, Path),
     /// An event.
     Event(Arc<Event>),
-    /// What a client was answered.
+    /// The record of a client, with the recent replies to its requests.
     Client(ClientId, Arc<ClientRecord>),
-    /// A mailbox without what has parts of its own, which follow.
+    /// A mailbox. Its messages, workers and other collections follow as separate parts.
     Mailbox(Path, Box<Mailbox>),
     /// A message of a mailbox.
     Message(Path, u64, Message),
     /// A dead letter of a mailbox.
     DeadLetter(Path, u64, Arc<DeadLetter>),
-    /// The id of a message that is done or purged, with when.
+    /// The id of a message that is done or purged, with the time at which it ended and its number.
     EndedId(Path, (Duration, u64), Arc<str>),
-    /// What became of a message whose sender waits, with when.
+    /// The stored reply to a message, with the time at which the message ended and its number.
     Reply(Path, (Duration, u64), Arc<StoredReply>),
-    /// How a run of a member ended, the oldest first.
+    /// An entry in the history of a member, which says how a run ended. The oldest entry comes first.
     Ended(Path, Arc<HistoryEntry>),
-    /// A crash that counts against the budget of a member, the oldest first.
+    /// A crash that counts against the budget of a member. The oldest crash comes first.
     Crash(Path, Crash),
-    /// A run that is assigned under a session.
+    /// A child whose run is assigned to a session.
     Assigned(NodeName, SessionId, Path),
-    /// A child for which room is kept under a session.
+    /// A child that has a reservation in a session.
     Reserved(NodeName, SessionId, Path),
-    /// A message that a worker under a session holds, by the number of the hand.
+    /// A delivery to a worker in a session, with the number of the delivery.
     Hand(NodeName, SessionId, u64, Delivery),
-    /// A worker of a mailbox without what it holds, which its session has.
+    /// A worker of a mailbox. The list of its messages is left out, because it follows from the deliveries of its
+    /// session.
     Worker(Path, Path, Arc<Worker>),
-    /// A crash on several messages of a mailbox.
+    /// Before version 7 of the rules: an undecided crash on several messages of a mailbox.
     Accusation(Path, u64, Arc<Accusation>),
-    /// A held message of a mailbox that is accused of the loss of a node, with the node that it is on.
+    /// A message that is suspected of node losses and is on trial, with the node that runs it.
     Risky(Path, u64, NodeName),
-    /// A supervisor whose children are to be on one node and are not.
+    /// A colocated supervisor whose children are not yet on one node.
     Apart(Path),
-    /// When the paused queue of waiting children resumes. Only the revised rules pause it.
+    /// The time at which the paused placement queue resumes.
     QueueResumes(Duration),
-    /// A session that ends in steps. Since version 4 of the rules.
+    /// A session teardown that takes several steps and is not finished. Since version 4 of the rules.
     SessionTeardown(SessionTeardown),
-    /// The large groups that may not look for room yet. Since version 4 of the rules.
+    /// The large groups that are in their placement retry delay. Since version 4 of the rules.
     PlacementRetry(PlacementRetry),
     /// A token. Since version 5 of the rules.
     Token(TokenHash, Arc<TokenRow>),
-    /// A kept spec of a tree, the oldest first. This and the next four exist since version 5 of the rules.
+    /// A spec in the history of a tree. The oldest comes first. This and the next four exist since version 5 of the
+    /// rules.
     KeptSpec(KeptSpec),
     /// A rolling update.
     Rollout(Path, Rollout),
-    /// The part of a process in a rolling update.
+    /// The progress of one process in a rolling update.
     Replacement(Path, Replacement),
-    /// The gate of a dependency.
+    /// The dependency wait of one dependency.
     DependencyWait(Path, DependencyWait),
-    /// A child that waits at a gate: the child, the end of its delay, and the dependency.
+    /// A child in a dependency wait: the child, the end of its delay, and the dependency.
     Dependent(Path, Duration, Path),
     /// An unfinished restore. All parts after this one belong to its backup. Since version 5 of the rules.
     Restore(RestoreProgress),
@@ -97,15 +100,16 @@ pub enum Part {
     Scheduled(Path, u64, u64, Content),
     /// A cron schedule. Since version 5 of the rules.
     Schedule(ScheduleId, Arc<Schedule>),
-    /// The values of a spawned child. Since version 5 of the rules.
+    /// The parameter values of a spawned child. Since version 5 of the rules.
     Spawned(Path, Arc<ParameterValues>),
-    /// When a task counts as abandoned. Since version 5 of the rules.
+    /// A task, and the time at which it counts as abandoned. Since version 5 of the rules.
     Task(Path, Duration),
     /// The state of a key of a mailbox. Since version 7 of the rules.
     KeyState(Path, Arc<str>, Payload),
 }
 
-/// The state, piece by piece, in an order that [`from_parts`] takes back. It holds a cheap clone of the state.
+/// Splits the state into parts, in the order that [`from_parts`] expects. The iterator holds a cheap clone of the
+/// state.
 pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let staged = |restore: &UnfinishedRestore| {
         std::iter::once(Part::Restore(restore.progress)).chain(own_parts(&restore.staged))
@@ -168,10 +172,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(placement.retry().cloned().map(Part::PlacementRetry))
 }
 
-/// The state of these pieces.
-///
-/// # Errors
-/// A sentence that says which piece is missing or does not fit.
+/// Rebuilds the state from its parts. The error says which part is missing or does not fit.
 pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, String> {
     let mut parts = parts.into_iter().peekable();
     let own = std::iter::from_fn(|| parts.next_if(|part| !matches!(part, Part::Restore(_))));
@@ -182,7 +183,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
     Ok(cluster)
 }
 
-/// An incomplete state with its first parts.
+/// Begins an incomplete state from its first parts. The first one must be the head.
 pub(crate) fn begun_with(mut parts: impl Iterator<Item = Part>) -> Result<Cluster, String> {
     let mut cluster = Cluster::default();
     match parts.next() {
@@ -193,7 +194,7 @@ pub(crate) fn begun_with(mut parts: impl Iterator<Item = Part>) -> Result<Cluste
     with_parts(cluster, parts)
 }
 
-/// An incomplete state with further parts.
+/// Adds further parts to an incomplete state.
 pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>) -> Result<Cluster, String> {
     let mut neighbour = None;
     for part in parts {
@@ -239,12 +240,14 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::KeyState(path, key, state) => mailbox(&mut cluster, &path)?.keys.set_state(&key, Some(state)),
             Part::EndedId(path, (at, number), id) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
-                mailbox.ids.entry(id.clone()).or_insert(number); // One that was sent anew since stands there already.
+                // If a newer message has reused the id, that message keeps it.
+                mailbox.ids.entry(id.clone()).or_insert(number);
                 mailbox.ended_ids.insert((at, number), id);
             }
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
-                mailbox.replied.insert(number, at); // The newest comes last.
+                // Replies are ordered by time, so the newest one wins.
+                mailbox.replied.insert(number, at);
                 // The restore of one tree can shift the replies of two lives of a message to the same time.
                 if let Some(former) = mailbox.replies.insert((at, number), reply) {
                     mailbox.bytes = mailbox.bytes.saturating_sub(former.weight());
@@ -280,7 +283,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
     Ok(cluster)
 }
 
-/// Derives everything that no part stores.
+/// Completes a state whose parts are all loaded, by deriving the indexes and other fields that no part stores.
 pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
     for (name, mut tree) in std::mem::take(&mut cluster.trees) {
         share(Arc::make_mut(&mut tree), &cluster);
@@ -300,14 +303,15 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
         mailbox.watched = watched.map(|(path, _)| path.clone()).collect();
         mailbox.worker_index = crate::state::mailbox::WorkerIndex::of(mailbox);
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
-        mailbox.recount_free(); // Last: it goes by the streaks.
+        // This must come last, because it depends on `streaks`.
+        mailbox.recount_free();
     }
     cluster.timetable = timetable;
     cluster.index = Index::of(&cluster);
     Ok(cluster)
 }
 
-/// What a worker holds is what its session has for it.
+/// Rebuilds each worker's list of held messages from the deliveries in the sessions.
 fn give_workers_what_they_hold(cluster: &mut Cluster) -> Result<(), String> {
     let nodes = cluster.nodes.clone();
     let sessions = nodes.values().flat_map(|node| node.sessions.values());
@@ -326,7 +330,7 @@ fn give_workers_what_they_hold(cluster: &mut Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// A member in pieces.
+/// Splits a member into parts.
 fn member_parts(path: Path, member: &Member) -> impl Iterator<Item = Part> + use<> {
     let mut rest = member.clone();
     let history = std::mem::take(&mut rest.history);
@@ -344,14 +348,14 @@ fn window(member: &mut Member) -> &mut Window {
     }
 }
 
-/// A node in pieces.
+/// Splits a node into parts.
 fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<> {
     let mut rest = node.clone();
     let sessions: Vec<_> = rest.sessions.iter_mut().map(|(id, session)| session_parts(&name, *id, session)).collect();
     std::iter::once(Part::Node(name, Arc::new(rest))).chain(sessions.into_iter().flatten())
 }
 
-/// Takes what has parts of its own out of a session.
+/// Takes the runs, reservations and deliveries out of a session, and returns them as parts.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
     let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.reserved));
     let deliveries = std::mem::take(&mut session.deliveries);
@@ -362,7 +366,7 @@ fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl 
         .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
 }
 
-/// A mailbox in pieces. What follows from them is not written.
+/// Splits a mailbox into parts. Fields that can be derived from these parts are left out.
 fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + use<> {
     let mut rest = mailbox.clone();
     (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied, rest.failing) = Default::default();

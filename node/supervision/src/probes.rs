@@ -7,7 +7,7 @@ thread_local! {
     static SWEPT: Cell<usize> = const { Cell::new(SWEPT_AT_ONCE) };
 }
 
-/// The rules look at a member, a worker, a dead letter or a line of a queue.
+/// Counts one visit by the rules to a member, a worker, a dead letter or an entry of a queue.
 #[inline]
 pub(crate) fn count_visit() {
     if cfg!(probes) {
@@ -15,12 +15,12 @@ pub(crate) fn count_visit() {
     }
 }
 
-/// The looks on this thread so far.
+/// The number of visits that this thread has counted so far.
 pub fn visits() -> u64 {
     VISITS.get()
 }
 
-/// Messages that one entry of the log sweeps on this thread.
+/// The most messages that one log entry sweeps. A test can lower this for its thread with [`with_sweeps_of`].
 pub fn swept_at_once() -> usize {
     if cfg!(probes) { SWEPT.get() } else { SWEPT_AT_ONCE }
 }
@@ -33,5 +33,6 @@ pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
+/// The most messages that one log entry sweeps, which takes each voter a few milliseconds. The rest waits for the next
+/// entry.
 pub const SWEPT_AT_ONCE: usize = 1_000;

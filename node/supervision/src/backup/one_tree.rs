@@ -1,4 +1,5 @@
-//! Restores one tree of a backup into a running cluster: its spec is applied and stopped, and gets the saved mailboxes.
+//! Restores one tree of a backup into a running cluster. The tree's spec is applied, the tree is stopped, and its saved
+//! mailboxes are added.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::state::transition::Transition;
 use crate::tree::specs::SpecOrigin;
 
 impl Transition<'_> {
-    /// Takes one step. A step that is refused changes nothing.
+    /// Applies one step of the restore of a tree. A step that is refused changes nothing.
     pub(super) fn restore_tree(
         &mut self,
         backup: u64,
@@ -72,11 +73,12 @@ impl Transition<'_> {
                 "its mailboxes hold {bytes} bytes, and a cluster takes {MAX_MAIL_BYTES} in all; purge other messages first"
             )));
         }
-        // Nothing is placed before the end of this command, so no child starts in between.
+        // Children are placed only at the end of this command, so none starts between applying the spec and stopping
+        // the tree.
         let differences = self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Apply)?;
         _ = self.operator_stop(root);
         for (path, member) in &saved.members {
-            // A spawned child does not come back, so its stop is refused.
+            // Spawned children are not restored, so stopping one fails. That error is ignored.
             _ = match member.hold {
                 Hold::Stopped => self.operator_stop(path),
                 Hold::Quarantined => self.quarantine(path),
@@ -111,7 +113,7 @@ fn ensure_absent(cluster: &Cluster, root: &Path) -> Result<(), Rejection> {
     Err(Rejection::NotRestored(why))
 }
 
-/// Adds the parts of a piece that belong to the tree. `staged` is `None` for the first piece.
+/// Adds those parts of a piece that belong to the tree to the staged state. `staged` is `None` for the first piece.
 fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: BackupMoment) -> Option<Cluster> {
     let mut parts = parts_of(piece)?.into_iter();
     let staged = staged.or_else(|| begun_with(parts.by_ref().take(1)).ok())?;
@@ -119,7 +121,8 @@ fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: Bac
     with_parts(staged, parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part))).ok()
 }
 
-/// The members are not restored, but the mailboxes need them to let go of their workers.
+/// Whether the restore of the tree at `root` needs this part. Members are not restored, but they are needed to remove
+/// the workers from the saved mailboxes.
 fn belongs_to(part: &Part, root: &Path) -> bool {
     match part {
         Part::Tree(name, _) => *name == root.tree(),

@@ -1,4 +1,5 @@
-//! Restores a backup: its pieces are collected beside the state, and the last step swaps them in.
+//! Restores a whole backup. Its pieces are collected in a staged state, which replaces the cluster's state in the last
+//! step.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -18,17 +19,17 @@ use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 
-/// An unfinished restore gives its memory back after this time without a step.
+/// An unfinished restore is dropped after this time without a step, to free its memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-/// The old cluster may have kept running after the backup. A restore skips the numbers that it can have used: so many
-/// for each second. Both are far above the rates that a cluster sustains, and keep the numbers exact in JSON.
+/// The old cluster may have kept running after the backup, so a restore skips this many incarnations and message
+/// numbers for each second since. Both rates are far above what a cluster sustains, yet keep the numbers exact in JSON.
 pub(super) const INCARNATIONS_A_SECOND: u64 = 1_000;
 pub(super) const MESSAGES_A_SECOND: u64 = 1_000_000;
 /// These eleven days are added to the age of a backup, because clocks may be wrong.
 pub(super) const SPARE_SECONDS: u64 = 1_000_000;
 
 impl Transition<'_> {
-    /// Takes one step of a restore. A step that is refused changes nothing.
+    /// Applies one step of a restore. A step that is refused changes nothing.
     pub fn restore(&mut self, step: &RestoreStep) -> Result<Vec<Difference>, Rejection> {
         if !matches!(step.action, RestoreAction::Tree(..)) {
             ensure_empty(&self.cluster)?;
@@ -102,7 +103,7 @@ pub(super) fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejecti
     )))
 }
 
-/// The parts that have arrived, if they are exactly the first `pieces` of this backup.
+/// Returns the staged state, if it consists of exactly the first `pieces` pieces of this backup.
 pub(super) fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Cluster, Rejection> {
     match cluster.restore.as_deref() {
         Some(UnfinishedRestore { progress, staged }) if (progress.backup, progress.pieces) == (backup, pieces) => {
@@ -119,7 +120,8 @@ fn with_piece(staged: Cluster, is_first: bool, piece: &Payload) -> Option<Cluste
     staged.ok().filter(|staged| staged.nodes.is_empty())
 }
 
-/// The text has no details, because they could differ between builds and the state stores the reply.
+/// The rejection for a damaged backup. It has no details, because the state stores the reply, and details could differ
+/// between builds.
 pub(super) fn damaged() -> Rejection {
     Rejection::NotRestored("its content is damaged; use another backup".into())
 }
@@ -134,11 +136,12 @@ fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
     }
 }
 
-/// Budgets and delays in a backup use the time of its cluster, so this cluster's time must not be behind that.
-/// Its sessions and clients keep their age.
+/// Moves the cluster time forward past `to`, because the budgets and delays in a backup use the time of the old
+/// cluster. The sessions and clients of this cluster keep their age.
 fn advance_time(own: &mut Cluster, to: Duration) {
     let Some(behind) = to.checked_sub(own.head.now) else { return };
-    let jump = Duration::from_secs(behind.as_secs() + 1); // The times of clients are whole seconds.
+    // Jump by whole seconds, because the times of clients are rounded to seconds.
+    let jump = Duration::from_secs(behind.as_secs() + 1);
     own.head.now += jump;
     for (name, mut node) in take(&mut own.nodes) {
         Arc::make_mut(&mut node).sessions.values_mut().for_each(|session| session.since += jump);
@@ -153,7 +156,8 @@ fn advance_time(own: &mut Cluster, to: Duration) {
     }
 }
 
-/// This names what the cluster keeps. Everything else comes from the backup, so new kinds of state are restored too.
+/// Combines the backup with the fields that this cluster keeps. All fields that are not named here come from the
+/// backup, so new kinds of state are restored too.
 fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     let Cluster { head, nodes, events, clients, client_ages, answered, tokens, .. } = own;
     // A token may have been replaced because it had leaked, so the backup must not bring the old one back.

@@ -8,19 +8,21 @@ use super::Mailbox;
 use super::context::Mail;
 
 impl Mail<'_> {
-    /// Lets all mailboxes forget their workers. No worker may run.
+    /// Removes the workers from all mailboxes. Call this only while no worker runs.
     pub fn forget_all_workers(&mut self) {
         let mailboxes = self.cluster.mail.clone();
         mailboxes.values().flat_map(|mailbox| mailbox.workers.keys()).for_each(|worker| self.worker_gone(worker));
     }
 
-    /// Puts a saved mailbox without workers at `path`. If this cluster has a mailbox there, that must be new and empty.
+    /// Inserts a mailbox from a backup at `path`. The saved mailbox must have no workers. If this cluster already has a
+    /// mailbox at `path`, that mailbox must be new and empty.
     pub fn adopt(&mut self, path: &Path, mut saved: Mailbox) {
-        // These fields belong to the timers and sums of a cluster, or count in its time.
+        // These fields refer to the timers, totals or cluster time of the old cluster, so their saved values are
+        // invalid here.
         saved.wake = self.cluster.mailbox(path).and_then(|empty| empty.wake);
         (saved.summed, saved.ids_summed, saved.scheduled.timer, saved.searcher) = Default::default();
         (saved.enqueue_rate, saved.done_rate, saved.throttle, saved.next_last_attempt) = Default::default();
-        // The mailbox may have used further numbers after the backup.
+        // The original mailbox may have used more message numbers after the backup was saved, so skip them.
         saved.named = self.cluster.head.message_numbers;
         self.cluster.mail.insert(path.clone(), Arc::new(saved));
         self.mail_changed(path);

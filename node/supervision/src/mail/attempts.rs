@@ -1,4 +1,4 @@
-//! Failed attempts: their evidence, and the retry that follows.
+//! Records the failed attempts of a message, and queues the message for its retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::state::intensity::pseudo_random;
 use crate::state::text::clipped;
 
 impl Mail<'_> {
-    /// An attempt that ended now.
+    /// Builds the record of an attempt that has just ended.
     pub(super) fn attempt(
         &self,
         held: &Delivery,
@@ -40,7 +40,7 @@ impl Mail<'_> {
         }
     }
 
-    /// An attempt that the end of a run has ended.
+    /// Builds the record of an attempt that was interrupted by the end of the worker's run.
     pub(super) fn crash_attempt(&self, held: &Delivery, run: &Run, cause: &CauseChain, payer: Payer) -> Attempt {
         let mut attempt = self.attempt(held, &run.node, AttemptEnd::Crashed, "", payer);
         if let Some(cause) = cause.outermost() {
@@ -51,7 +51,7 @@ impl Mail<'_> {
         attempt
     }
 
-    /// Adds an attempt to the evidence of a message.
+    /// Adds an attempt to the failure record of a message, and updates the counters of the mailbox.
     pub(super) fn note_attempt(&mut self, at: &Path, number: u64, mut attempt: Attempt) {
         let counters = &mut self.mailbox(at).counters;
         match attempt.payer {
@@ -59,9 +59,10 @@ impl Mail<'_> {
             Payer::NodeLoss => counters.node_losses += 1,
             Payer::Nobody => counters.unpaid += 1,
             Payer::OneOfSeveral => counters.several += 1,
-            Payer::Message | Payer::Undecided | Payer::Replaced => {} // Counted once that is decided.
+            // These attempts are counted when the charge is made or decided.
+            Payer::Message | Payer::Undecided | Payer::Replaced => {}
         }
-        // What is kept of an attempt cannot be refused: where there is no room for it, it is short.
+        // A full mailbox or cluster cannot refuse the record of an attempt, so it stores a shortened one.
         let is_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
         let mailbox = self.mailbox(at);
         if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
@@ -76,27 +77,28 @@ impl Mail<'_> {
         });
     }
 
-    /// The reason for the death of a message that has had all its attempts.
+    /// The reason to store in a dead letter whose message has reached `max_attempts`.
     pub(super) fn attempts_spent(&self, charged: u32) -> String {
         let attempts = if charged == 1 && self.has_rules_4() { "attempt was" } else { "attempts were" };
         format!("{charged} {attempts} charged to it, and max_attempts allows no more")
     }
 
-    /// A message pays for its newest attempt.
+    /// Charges one attempt to a message, which counts towards `max_attempts`.
     pub(super) fn charge_message(&mut self, at: &Path, number: u64) {
         let mailbox = self.mailbox(at);
         mailbox.counters.charged += 1;
         mailbox.failure_record(number, |failure_record| failure_record.charged += 1);
     }
 
-    /// Puts a message that nobody holds where it belongs: dead where it has had all its attempts. `delayed`: its retry delay begins.
+    /// Returns a message that no worker holds to its queue, or makes it a dead letter if it has used up its attempts.
+    /// If `delayed` is set, the message first waits for its retry delay.
     pub(super) fn put_back(&mut self, at: &Path, number: u64, delayed: bool) {
         let now = self.now();
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.messages.get(number) else { return };
         let wait = mailbox.spec.retry_after(message.counted().max(1));
         let salt = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
-        // Up to a quarter longer, so that what failed together is not tried together.
+        // Add up to 25% of jitter, so that messages that failed together are not retried together.
         let wait = wait + wait / 4 / 1024 * u32::try_from(salt % 1025).unwrap_or_default();
         self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
     }
@@ -121,18 +123,19 @@ impl Mail<'_> {
         mailbox.move_to(number, state);
     }
 
-    /// Puts a message that waits to where it belongs now.
+    /// Moves a waiting message to the queue that fits it now, without marking it as delivered.
     pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
         let Some(message) = self.mailbox(path).messages.get(number) else { return };
         let was_delivered = message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered);
         self.put_back_until(path, number, until);
-        // Waiting is no delivery: one of a new life has had none yet.
+        // `put_back_until` marks the message as delivered. Undo that, because it may have had no delivery in this life.
         self.mailbox(path).failure_record(number, |failure_record| failure_record.delivered = was_delivered);
     }
 }
 
 impl FailureRecord {
-    /// Makes room for one attempt more: of each life the first and the newest stay, and of all lives together, too.
+    /// Drops one stored attempt if the record is full. The first and the newest attempts stay, both of the current life
+    /// and of all lives together.
     fn make_room(&mut self) {
         let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);
         let dispensable = if self.attempts.len() - begin >= LIFE_KEPT {
@@ -143,7 +146,7 @@ impl FailureRecord {
             return;
         };
         let first = dispensable.start;
-        // What was given back says least.
+        // Prefer to drop an uncharged attempt, such as a return, because it says least about the failure.
         let least = self.attempts[dispensable].iter().position(|kept| kept.payer == Payer::Nobody);
         self.attempts.remove(first + least.unwrap_or(0));
         self.left_out += 1;

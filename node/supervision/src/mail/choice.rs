@@ -1,7 +1,8 @@
-//! Which message goes to which worker next. See `docs/failed-messages.md`.
+//! Chooses the next message to deliver, and the worker that gets it. See `docs/failed-messages.md`.
 //!
-//! The first of these that is possible is chosen: a trial on a node, a message for a sick worker, a round of the search
-//! for a culprit, the retry of a culprit, the oldest other message.
+//! The order of priority is: a trial of a message that is suspected of node losses, a message for a sick worker, a
+//! round of suspects, the retry of a culprit, and the oldest other message. A *suspect* is one of several messages that
+//! a worker crashed on. A *culprit* is a message that has crashed a worker alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use pando_protocol::ids::{NodeName, Path};
 use super::{Mailbox, Queues, Suspicion, Worker, WorkerRun};
 use crate::probes::count_visit;
 
-/// Messages, and the worker that gets them.
+/// The messages to deliver next, and the worker that gets them.
 pub(super) struct Choice {
     pub first: u64,
     pub more: Vec<u64>,
@@ -25,19 +26,19 @@ impl Choice {
     }
 }
 
-/// What may be held beside a message.
+/// Which other messages may be in flight next to a delivered message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Company {
     Any,
-    /// Only the other suspects of its round.
+    /// The worker may hold only the other suspects of the same round.
     Suspects,
-    /// Its worker gets nothing beside it.
+    /// The worker may hold no other message.
     NoneAtWorker,
-    /// No worker of the mailbox on its node gets anything beside it.
+    /// No worker of this mailbox on the same node may hold another message.
     NoneOnNode,
 }
 
-/// `elsewhere` has the nodes on which another mailbox holds a trial.
+/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox runs a trial.
 pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
     let mut chooser = Chooser { mailbox, now, closed_nodes: mailbox.risky.values().collect(), reserved: None };
     chooser
@@ -51,14 +52,14 @@ pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Dur
 struct Chooser<'m> {
     mailbox: &'m Mailbox,
     now: Duration,
-    /// The nodes that hold a trial, or get nothing until they are empty enough for one.
+    /// The nodes that get no messages, because they run a trial or must become empty for one.
     closed_nodes: BTreeSet<&'m NodeName>,
-    /// The worker that gets nothing until it is empty enough for suspects.
+    /// A worker that gets no messages, because it must become empty for suspects or a culprit.
     reserved: Option<&'m Path>,
 }
 
 impl<'m> Chooser<'m> {
-    /// The workers that can take one more message, those that hold the fewest first.
+    /// The workers that can take one more message, ordered by the number of messages that they hold.
     fn free(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         let mailbox = self.mailbox;
         let workers =
@@ -72,7 +73,8 @@ impl<'m> Chooser<'m> {
     /// Whether a worker may get a message that has been tried before.
     fn may_retry(&self, worker: &Worker, number: u64) -> bool {
         let is_last = self.mailbox.is_last_attempt(number);
-        // A new message says more about a worker in doubt, and a last attempt is safer with a worker that is well.
+        // If the worker has failed recently, a new message shows better whether the worker is at fault. And a last
+        // attempt is safer with a healthy worker.
         let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
         let is_held_back = worker.setbacks.is_some() && must_wait;
         !is_held_back && !self.is_too_early(worker, number)
@@ -82,7 +84,8 @@ impl<'m> Chooser<'m> {
         worker.is_sick() && self.now < self.mailbox.next_last_attempt && self.mailbox.is_last_attempt(number)
     }
 
-    /// While other messages wait, only one trial runs at a time, so they keep flowing on the other nodes.
+    /// Chooses a node on which to run, alone, a message that is suspected of node losses. While other messages wait,
+    /// only one such trial runs at a time, so that the other nodes can still handle them.
     fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
         let (mailbox, Queues { fresh, again, risky, suspects, culprits, .. }) = (self.mailbox, &self.mailbox.queues);
         let number = risky.first()?;
@@ -105,8 +108,8 @@ impl<'m> Chooser<'m> {
         Some(Choice::one(number, worker.clone(), Company::NoneOnNode))
     }
 
-    /// A sick worker gets the message with the fewest attempts. Of new ones it gets the newest, so that bad messages
-    /// cannot hide that it has recovered.
+    /// Chooses the message with the fewest attempts for a sick worker. Among untried messages it takes the newest, so
+    /// that a series of bad messages at the front cannot hide that the worker has recovered.
     fn for_sick_worker(&self) -> Option<Choice> {
         let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
             (self.mailbox, &self.mailbox.queues);
@@ -122,15 +125,16 @@ impl<'m> Chooser<'m> {
         let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
         let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| count_visit());
         let worker = sick.find(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open));
-        // If one of them must wait for this message, all of them must.
+        // The same conditions hold for all sick workers, so checking the first one is enough.
         let worker = worker.filter(|path| may_get(&mailbox.workers[*path]))?;
-        // A retry goes to another worker if one is idle.
+        // Do not retry a message on the worker that had it last if a healthy worker is idle.
         let mut idle = self.free().take_while(|(_, other)| other.held() == 0);
         let is_avoided = had_it_last(mailbox, number, worker) && idle.any(|(_, other)| other.is_well());
         (!is_avoided || !fresh.is_empty()).then(|| Choice::one(number, worker.clone(), Company::NoneAtWorker))
     }
 
-    /// Only one worker at a time gets suspects. That is the worker that has crashed, if it comes back and is not sick.
+    /// Chooses the next round of suspects in the search for a culprit. Only one worker at a time gets suspects. That is
+    /// the worker that crashed, if it comes back and is not sick.
     fn search(&mut self) -> Option<Choice> {
         let mailbox = self.mailbox;
         mailbox.queues.suspects.first()?;
@@ -159,7 +163,8 @@ impl<'m> Chooser<'m> {
         Some(Choice { first: round.remove(0), more: round, worker: path.clone(), company: Company::Suspects })
     }
 
-    /// A culprit needs a worker that holds nothing. One worker runs dry for it, unless one is taken already.
+    /// Chooses an idle worker for the retry of a culprit, which must run alone. If none is idle, one worker gets no
+    /// more messages until it is empty, unless a worker is already occupied by messages that run alone.
     fn culprit(&mut self) -> Option<Choice> {
         let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
         let (first, worker) = self.for_retry(number).next()?;
@@ -184,10 +189,10 @@ impl<'m> Chooser<'m> {
         emptiest.filter(|(_, worker)| !worker.is_sick() && !has_enough(mailbox, worker))
     }
 
-    /// The oldest message. If no worker may retry that one now, newer messages pass it.
+    /// Chooses the oldest message. If that is a retry which no worker may take now, newer messages overtake it.
     ///
-    /// No node buffers a retry, so no buffer is refilled while one waits. Otherwise a backlog would keep all buffers
-    /// full, and the retry would wait until the backlog ends.
+    /// A retry never goes into a node's buffer, so no buffer is refilled while a retry waits. Otherwise a backlog would
+    /// keep all buffers full, and the retry would wait until the backlog ends.
     fn usual(&self) -> Option<Choice> {
         let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
@@ -206,17 +211,18 @@ impl<'m> Chooser<'m> {
     }
 }
 
-/// Whether a fast worker has stopped reporting results. Its node then buffers nothing more.
+/// Whether a worker holds its whole prefetch and has reported no result lately. Its node then buffers no more messages.
 pub(super) fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> bool {
     has_enough(mailbox, worker) && worker.run.as_ref().is_some_and(|run| run.pace.is_stale(now))
 }
 
-/// Whether a worker holds its whole prefetch, so that its node would have to buffer more.
+/// Whether a worker holds its whole prefetch, so that its node would have to buffer any further message.
 pub(super) fn has_enough(mailbox: &Mailbox, worker: &Worker) -> bool {
     worker.run.as_ref().is_some_and(|run| worker.held() >= mailbox.allowance(run).into())
 }
 
-/// The `first` worker, unless it had the message last and there are `others`.
+/// Returns the worker `first`. If that worker had the message last, returns the next of `others` instead, if there is
+/// one.
 pub(super) fn another<'m>(
     mailbox: &Mailbox,
     number: u64,

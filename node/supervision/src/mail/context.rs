@@ -1,4 +1,5 @@
-//! The context in which the rules for mailboxes run. They never start, stop or charge a child themselves.
+//! The context in which the rules for mailboxes run. These rules never start or stop a child, and never charge its
+//! budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,18 +33,19 @@ impl Mail<'_> {
         self.cluster.follows(RULES_4)
     }
 
-    /// Whether the cluster still follows the rule in `legacy`.
+    /// Whether the cluster still follows a rules version before 7, so that the module `legacy` handles failed messages.
     pub(super) fn is_legacy(&self) -> bool {
         !self.cluster.follows(RULES_7)
     }
 
-    /// The mailbox at `path`, for a change. This panics if there is none.
+    /// Returns the mailbox at `path` for modification, and notes the change on the agenda. Panics if there is no such
+    /// mailbox.
     pub(super) fn mailbox(&mut self, path: &Path) -> &mut Mailbox {
         self.agenda.mailbox_changed(path);
         Arc::make_mut(self.cluster.mail.get_mut(path).unwrap_or_else(|| panic!("no mailbox {path}")))
     }
 
-    /// The mailbox that knows this worker, whatever the worker's spec says by now.
+    /// The path of the mailbox that lists this worker, even if the worker's spec no longer has a mailbox.
     pub(super) fn mailbox_with(&self, worker: &Path) -> Option<Path> {
         let mut mailboxes = std::iter::once(worker.as_str())
             .chain(worker.ancestors().take(1))
@@ -59,7 +61,7 @@ impl Mail<'_> {
         self.events.push(self.cluster.add_event(kind, Some(path), None, text, None, self.wall));
     }
 
-    /// Adds an event whose sentence the readers make.
+    /// Adds an event that stores only its values. The sentence is formatted when somebody reads the event.
     pub(super) fn report(&mut self, path: &Path, facts: EventFacts) {
         self.events.push(self.cluster.add_event(facts.kind(), Some(path), None, String::new(), Some(facts), self.wall));
     }
@@ -70,7 +72,7 @@ impl Mail<'_> {
 }
 
 impl Transition<'_> {
-    /// The rules for mailboxes.
+    /// Gives access to the rules for mailboxes.
     pub fn mail(&mut self) -> Mail<'_> {
         let wall = self.wall();
         let (cluster, events, work, agenda) = self.parts_for_mail();

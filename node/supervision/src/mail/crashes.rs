@@ -1,11 +1,11 @@
-//! A worker ends while it holds messages. See `docs/failed-messages.md`.
+//! Decides what is charged if a worker's run ends while it holds messages. See `docs/failed-messages.md`.
 //!
 //! ```text
-//!   it had started  one message   ──► the message is charged, and is retried alone
-//!                   several       ──► they are suspects, and are retried in two halves
-//!                   none          ──► its next run gets no message for a second
-//!                                       it survives ──► as if it had started what it held
-//!                                       it dies too ──► the budget pays, and the messages go free
+//!   the worker had started  one message ──► the message is charged, and is retried alone
+//!                           several     ──► they are suspects, and are retried in two halves
+//!                           none        ──► the quiet test: its next run gets no message for a second
+//!                                             it survives ──► as if it had started all messages that it held
+//!                                             it dies too ──► the restart budget is charged, not the messages
 //! ```
 
 use std::collections::BTreeSet;
@@ -21,22 +21,23 @@ use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
 use crate::state::cluster::{Run, StopReason};
 use crate::state::run_end::RunEnd;
 
-/// A run that lasts this long without messages shows that the worker does not die by itself.
+/// The length of the quiet test. If a run survives this long without messages, the worker does not crash by itself.
 pub(super) const QUIET_FOR: Duration = Duration::from_secs(1);
 
-/// What the messages of a worker say about the end of its run.
+/// Whether the end of a worker's run is blamed on its messages, on the worker, or on neither.
 #[derive(Debug, Default)]
 pub(crate) struct Blame {
-    /// If the ending is blamed on messages: the payer, for the worker's history.
+    /// If messages are blamed: the text for the worker's history that says what was charged.
     pub messages: Option<String>,
-    /// Whether the restart budget pays nevertheless.
+    /// Whether the restart budget is charged although a message is blamed too.
     pub is_evidence_against_worker: bool,
     /// Whether the run exited normally after it had handled messages.
     pub is_recycled: bool,
 }
 
 impl Mail<'_> {
-    /// A worker's run is over, and its messages return. `is_ruled` says that a rule of `on_exit` stops it or escalates.
+    /// Returns the messages of a worker's ended run to the mailbox, and decides which of them are blamed. `is_ruled` is
+    /// set if the exit matches an `on_exit` rule with `stop` or `escalate`.
     pub fn worker_over(
         &mut self,
         worker: &Path,
@@ -97,9 +98,11 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(at);
         if was_searching || mailbox.searcher.is_none() {
-            mailbox.searcher = Some(worker.clone()); // Its next run is empty, so no other worker has to run dry.
+            // The next run of this worker starts empty, so no other worker has to be emptied for the suspects.
+            mailbox.searcher = Some(worker.clone());
         }
-        // Such a worker cannot say that it has not started the message. Its next run will show whether it is poison.
+        // This worker does not report starts, so it may have exited before it began the message. The message is not
+        // charged, and its retry on the next run shows whether it is poison.
         if let [held] = suspects.as_slice()
             && is_recycled
             && !ended.readiness.starts
@@ -150,13 +153,15 @@ impl Mail<'_> {
         Blame { messages: Some(payer), is_evidence_against_worker, is_recycled: false }
     }
 
-    /// One of these messages has crashed the worker. Some of them may have been purged since.
+    /// Blames a crash of the worker on these messages. A single one is charged, and several become suspects. Messages
+    /// that have been purged since the crash are skipped.
     fn convict(&mut self, at: &Path, worker: &Path, messages: Vec<u64>) {
         let (payer, suspicion) = match messages.len() {
             1 => (Payer::Message, Suspicion::Culprit),
             count => (Payer::OneOfSeveral, Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX))),
         };
-        // All rounds of one search that end in crashes in a row have the same oldest message, so they count once.
+        // Count the crash against the worker under the oldest message. Consecutive crashes in one search share that
+        // message, so they count only once towards `suspect_after`.
         if let Some(oldest) = messages.iter().min() {
             let failure_record =
                 self.mailbox(at).messages.get(*oldest).and_then(|message| message.failure_record.as_ref());
@@ -173,7 +178,7 @@ impl Mail<'_> {
         }
     }
 
-    /// Names the payer of a message's last crash. Returns whether that was still open.
+    /// Decides what is charged for a message's last crash. Returns `false` if that was already decided.
     pub(super) fn settle_doubt(&mut self, at: &Path, number: u64, payer: Payer) -> bool {
         let (is_legacy, mailbox) = (self.is_legacy(), self.mailbox(at));
         if is_legacy || mailbox.messages.get(number).is_none_or(|message| message.counted() == message.charged()) {
@@ -192,20 +197,22 @@ impl Mail<'_> {
         true
     }
 
-    /// The worker has survived a second without messages.
+    /// Ends the quiet test of a worker that has survived a second without messages. Its messages are blamed for the
+    /// crash.
     pub(super) fn pass_quiet(&mut self, at: &Path, worker: &Path) {
         if let Some(quiet) = self.mailbox(at).worker(worker, |worker| worker.quiet.take()) {
             self.convict(at, worker, quiet.messages.clone());
         }
     }
 
-    /// The worker has died without messages. Its next run must pass the test too.
+    /// Clears the messages of a worker that died during its quiet test, and blames the worker. Its next run is tested
+    /// again.
     fn fail_quiet(&mut self, at: &Path, worker: &Path) {
         let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
         self.release(at, quiet, Payer::Worker);
     }
 
-    /// The test has no result, because the worker was stopped or lost.
+    /// Cancels the quiet test of a worker that was stopped or lost. Nothing is charged for the crash.
     pub(super) fn call_off_quiet(&mut self, at: &Path, worker: &Path) {
         let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.take());
         self.release(at, quiet, Payer::Nobody);
@@ -219,7 +226,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Frees the role of the searcher, so that the next worker that crashes can take it.
+    /// Clears `Mailbox::searcher` once no suspects are left, so that the next worker that crashes can run the next
+    /// search.
     pub(super) fn end_search_if_over(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| mailbox.queues.suspects.is_empty()) else {
             return;
@@ -231,7 +239,8 @@ impl Mail<'_> {
         }
     }
 
-    /// If other workers are ready, no message waits for the next run of a worker that has no place.
+    /// Cancels the quiet test and the search of each worker whose next run cannot start now, if another worker is
+    /// ready. Otherwise their messages would wait for that run.
     pub(super) fn stop_waiting_for_absent_workers(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at) else { return };
         let is_absent = |path: &&Path| {

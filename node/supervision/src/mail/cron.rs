@@ -1,4 +1,5 @@
-//! Cron schedules. The leader computes their times, and these rules send one message for each, or pass it on to a job.
+//! Cron schedules. The leader computes when a schedule is due. These rules then send its message, or return the job to
+//! run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +16,12 @@ use crate::command::EventKind;
 use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 
 impl Mail<'_> {
-    /// Gives a mailbox these schedules. One that it already has keeps its position.
+    /// Replaces the schedules of a mailbox. A schedule that the mailbox already has keeps its position in time.
     pub(super) fn put_schedules(&mut self, mailbox: &Path, specs: &[ScheduleSpec]) {
         let timetable = &mut self.cluster.timetable;
         let mut old: BTreeMap<_, _> = timetable.of(mailbox).map(|(id, one)| (id.clone(), one.clone())).collect();
-        // An edited expression must not repeat a time that an earlier leader with a faster clock has fired.
+        // An earlier leader with a faster clock may have fired times that are still in the future for this leader. A
+        // schedule with an edited expression must not fire those again.
         let handled = old.values().map(|one| one.position.handled).fold(self.wall, u64::max);
         let mut twins = BTreeMap::new();
         for spec in specs {
@@ -38,7 +40,8 @@ impl Mail<'_> {
         old.keys().for_each(|id| timetable.remove(id));
     }
 
-    /// Moves a schedule on, and sends its message in the same command. If a job is due instead, returns it and the time.
+    /// Advances a schedule, and sends its message in the same command. If the schedule belongs to a job that is due,
+    /// returns the job's path and the due time instead.
     pub fn step_schedule(&mut self, step: ScheduleStep, is_memory_short: bool) -> Option<(Path, u64)> {
         let ScheduleStep { id, from, to, reason } = step;
         let known = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from)?;
@@ -71,7 +74,8 @@ impl Mail<'_> {
         job
     }
 
-    /// A full mailbox still takes one message from each schedule, so a busy moment does not cost a nightly job.
+    /// Sends the message of a schedule. A full mailbox still takes one message from each schedule, so that a short
+    /// backlog does not cause a nightly task to be skipped.
     fn fire(&mut self, id: &ScheduleId, schedule: &mut Schedule, time: u64, is_memory_short: bool) {
         let Some(mailbox) = self.cluster.mailbox(&id.mailbox) else { return };
         let headers = [(SCHEDULED_FOR.into(), timestamp::full(time))].into();
@@ -104,5 +108,5 @@ impl Mail<'_> {
     }
 }
 
-/// Why a schedule skips a time that is due.
+/// The reason that users see if a schedule skips a due time.
 pub(super) const NO_ROOM: &str = "the mailbox is full and still holds the previous message";

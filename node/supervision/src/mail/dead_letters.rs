@@ -1,4 +1,4 @@
-//! Dead letters: how a message becomes one, and how it is redriven.
+//! Turns messages into dead letters, and selects and redrives dead letters.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -18,11 +18,12 @@ use crate::probes::count_visit;
 use crate::state::text::quantity;
 use crate::versions::RULES_3;
 
-/// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
+/// The most dead letters, messages or keys that one request may redrive or delete. This keeps each log entry quick to
+/// apply.
 pub const MOVED_AT_ONCE: usize = 1_000;
 
 impl Mail<'_> {
-    /// Sets a message aside, and says so.
+    /// Makes a message a dead letter, and reports that in an event.
     pub(super) fn die(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
         let Some(message) = self.mailbox(at).messages.get(number) else { return };
         let id = message.content.shown_id(number);
@@ -31,7 +32,7 @@ impl Mail<'_> {
         self.report_death(at, text);
     }
 
-    /// Sets a message aside, with all its evidence.
+    /// Makes a message a dead letter that keeps its failure record. This adds no event.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, mut why: String) {
         let (now, wall, is_legacy) = (self.now(), self.wall, self.is_legacy());
         self.legacy_leaves(at, number);
@@ -43,7 +44,8 @@ impl Mail<'_> {
         let has_failed = !matches!(kind, DeathKind::Expired | DeathKind::Closed);
         let held = first_of.filter(|_| has_failed && mailbox.spec.hold_failed_keys);
         let (mut state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
-        // Many small messages for a key with a large state would otherwise grow without a bound.
+        // If the mailbox or cluster is full, the letter keeps no copy of its key's state. Otherwise many small messages
+        // for a key with a large state could use unlimited memory.
         if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
             why += "; there was no room to keep the state that it met";
         }
@@ -62,7 +64,7 @@ impl Mail<'_> {
         mailbox.dead.insert(number, Arc::new(letter));
     }
 
-    /// Gives dead letters another life.
+    /// Puts the selected dead letters back into the queue, at most `rate` per second. Returns their number.
     pub fn redrive(&mut self, from: &Path, letters: &Letters, rate: Option<u32>) -> Result<u64, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
         if mailbox.closed.is_some() {
@@ -100,7 +102,7 @@ impl Mail<'_> {
         Ok(count)
     }
 
-    /// What becomes of a message whose mailbox is closed.
+    /// Purges a message of a closed mailbox or makes it a dead letter, as was requested when the mailbox was closed.
     pub(super) fn leave_over(&mut self, at: &Path, number: u64) {
         match self.mailbox(at).closed {
             Some(Leftover::Purge) => self.purge(at, number),
@@ -129,14 +131,14 @@ impl Mail<'_> {
     }
 }
 
-/// The numbers of the dead letters that are meant and lie above `after`, in order.
+/// The numbers of the dead letters that match `letters` and are greater than `after`, in ascending order.
 pub fn select<'m>(
     mailbox: &'m Mailbox,
     letters: &'m Letters,
     after: u64,
     now: Duration,
 ) -> impl Iterator<Item = u64> + 'm {
-    // Those that are named are looked up; only a filter looks at all.
+    // Letters with given ids are looked up directly. Only a selection without ids scans all dead letters.
     let all = letters.ids.is_empty().then(|| mailbox.dead.range((Excluded(after), Unbounded))).into_iter().flatten();
     let named: BTreeSet<u64> = letters.ids.iter().filter_map(|id| mailbox.number_of(id)).collect();
     let named = named
@@ -164,7 +166,7 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
 }
 
 impl FailureRecord {
-    /// Attempts from zero, what happened before is kept.
+    /// Starts a new life of the message. The counts are reset, and the earlier attempts stay on record.
     fn begin_life(&mut self) {
         self.life += 1;
         (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
@@ -174,7 +176,7 @@ impl FailureRecord {
 }
 
 impl Mailbox {
-    /// A dead letter begins another life.
+    /// Turns a dead letter back into a waiting message, which starts a new life.
     pub(super) fn revive(&mut self, number: u64, state: State) {
         let Some(letter) = self.dead.remove(&number) else { return };
         self.bytes -= letter.weight();

@@ -1,4 +1,4 @@
-//! Delivery: a message goes to a worker. That is in the log before the worker sees it.
+//! Delivers messages to workers. Each delivery is in the log before the worker sees the message.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::state::cluster::Cluster;
 use crate::versions::RULES_7;
 
 impl Mail<'_> {
-    /// Delivers from a mailbox whatever can be. Returns whether the step ended before everything was delivered.
+    /// Delivers as many messages of a mailbox as possible. Returns whether the step's work limit ended the deliveries
+    /// early.
     pub fn deliver(&mut self, at: &Path) -> bool {
         self.stop_waiting_for_absent_workers(at);
         self.end_search_if_over(at);
@@ -42,7 +43,8 @@ impl Mail<'_> {
             for number in std::iter::once(first).chain(more) {
                 *self.work += 1;
                 if self.give(at, number, &worker, company).is_none() {
-                    return false; // No session: only a bug of ours. Nothing is delivered, rather than for ever.
+                    // The worker has no session, which only a bug can cause. Stop here instead of looping forever.
+                    return false;
                 }
             }
         }
@@ -84,7 +86,7 @@ impl Mail<'_> {
         Some(())
     }
 
-    /// Notes in the session, the message and the worker that the worker holds the message.
+    /// Records a delivery in the node's session, in the message and in the worker.
     pub(super) fn hand_over(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
         let (began, now) = (self.wall, self.now());
         let run = self.cluster.mailbox(at).and_then(|mailbox| mailbox.workers.get(worker)?.run.clone());
@@ -109,14 +111,14 @@ impl Mail<'_> {
     }
 }
 
-/// The node of a worker, if that node would hand the worker a message without the state of its key.
+/// Returns the worker's node if that node is too old to pass the state of a key along with a message.
 pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<&'w NodeName> {
     let node = &worker.run.as_ref()?.node;
     (cluster.nodes.get(node)?.rules < RULES_7).then_some(node)
 }
 
-/// The messages that workers under a session hold, those after the delivery of this number, in order: at most `bytes` of payloads and
-/// headers together, but at least one where there is one. Settled ones are left out.
+/// The unsettled deliveries of a session whose numbers are greater than `after`, in order. Their total size is at most
+/// `bytes`, but the first one is always included.
 pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
     let Some(session) = cluster.session(node, session) else { return Vec::new() };
     let (mut found, mut weight) = (Vec::new(), 0);
@@ -127,10 +129,10 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         let mut marks = Marks::default();
         marks.key = known.content.key().map(ToString::to_string);
         marks.state = mailbox.state_of(known.content.key());
-        // The state may travel as base64, and both marks have a name and two lengths.
+        // The state may be sent as base64. The key and the state each also need a header name and two lengths.
         weight +=
             marks.key.as_ref().map_or(0, |_| 64 + marks.state.as_ref().map_or(0, |state| state.len() as u64 * 4 / 3));
-        // As a frame has it: the worker's path, and the lengths around each header, too.
+        // Estimate the size in a frame, which also holds the worker's path and the lengths of each header.
         let label = known.content.label();
         weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
         weight += if known.failure_record.is_some() { REDELIVERED.len() as u64 + 22 } else { 0 };

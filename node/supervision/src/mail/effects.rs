@@ -1,4 +1,5 @@
-//! What a `done` changes beside its message: the state of its key, and other mailboxes. All of it takes effect, or nothing.
+//! Applies the effects of a `done` result: a new state for the message's key, and follow-up messages. Either all
+//! effects are applied, or none.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ use super::sending::Accepted;
 use crate::state::cluster::Cluster;
 
 impl Mail<'_> {
-    /// Ends a message with its effects. If one of them is impossible, the message becomes a dead letter instead.
+    /// Settles a message as done and applies its effects. If an effect is refused, the message becomes a dead letter
+    /// instead.
     pub(super) fn done_with(&mut self, held: &Delivery, node: &NodeName, mut effects: Effects) {
         let at = &held.mailbox;
         let key = self.mailbox(at).messages.get(held.message).and_then(|message| message.content.key().cloned());
@@ -26,7 +28,7 @@ impl Mail<'_> {
         };
         let stores_state = matches!(effects.state, StateChange::Replace(_));
         let targets: BTreeSet<_> = follow_ups.iter().map(|(to, ..)| to).chain(stores_state.then_some(at)).collect();
-        // A reply expires by itself.
+        // A stored reply expires by itself, so its bytes do not count as growth of the mailbox.
         let reply = effects.reply.as_ref().map_or(0, |reply| reply.len() as u64);
         let size = |to: &Path| (to.clone(), Size::of(self.cluster, at, to).plus(reply));
         let sizes: Vec<_> = targets.into_iter().map(size).collect();
@@ -47,7 +49,7 @@ impl Mail<'_> {
         }
     }
 
-    /// Takes the follow-ups out of the effects, each with its target and its due time.
+    /// Validates the effects, and takes the follow-up messages out of them, each with its target and its due time.
     fn check(
         &self,
         worker: &Path,
@@ -70,7 +72,8 @@ impl Mail<'_> {
     }
 }
 
-/// The sentence is part of the replicated state, so it must not depend on the wording of a rejection for clients.
+/// Checks that a worker may send a follow-up message to `to`. The error text is stored in the replicated state, so it
+/// must not reuse the text of a `Rejection`, whose wording may change.
 fn check_target(cluster: &Cluster, worker: &Path, to: &Path) -> Result<(), String> {
     if let Some(why) = why_forbidden(cluster, worker, to) {
         return Err(format!("{worker} may not send to {to}: {why}"));

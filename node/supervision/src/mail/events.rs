@@ -8,10 +8,11 @@ use super::context::Mail;
 use crate::command::EventKind;
 use crate::state::mailbox::EventThrottle;
 
-/// This many dead letters get an event each. Further ones are summed up, at intervals that double from one second.
+/// This many dead letters get an event each. Further ones are reported together, at intervals that double from one
+/// second.
 const SINGLE_EVENTS: u32 = 10;
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
-/// After this long without such an event, dead letters get their own events again.
+/// After this long without an event about dead letters, each dead letter gets its own event again.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
 impl EventThrottle {
@@ -38,7 +39,8 @@ impl Mail<'_> {
         self.flush_deaths(at);
     }
 
-    /// Reports the unreported dead letters if that is due, or if the mailbox is about to be removed.
+    /// Adds an event for the unreported dead letters if the interval has passed, or if the mailbox is about to be
+    /// removed.
     pub(super) fn flush_deaths(&mut self, at: &Path) {
         let (now, mailbox) = (self.now(), self.mailbox(at));
         if mailbox.throttle.due().is_none_or(|due| due > now && !mailbox.is_over()) {

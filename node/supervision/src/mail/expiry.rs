@@ -7,7 +7,8 @@ use super::context::Mail;
 use crate::state::steps::CHILD;
 
 impl Mail<'_> {
-    /// Sets the expired messages of a mailbox aside. Returns whether the step ended before the last one.
+    /// Makes the expired messages of a mailbox dead letters. Returns whether the step's work limit was reached before
+    /// the last one.
     pub(super) fn expire(&mut self, at: &Path) -> bool {
         loop {
             let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());

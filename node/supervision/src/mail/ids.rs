@@ -1,4 +1,5 @@
-//! The ids of messages. A mailbox remembers them for a while, so that a repeated send is accepted only once.
+//! The numbers and ids of messages. A mailbox remembers an id for a while, so that a repeated send is accepted only
+//! once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +13,10 @@ use super::{ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, MAIL_RULES, Mailbox, State};
 use crate::command::EventKind;
 use crate::versions::RULES_4;
 
-/// All mailboxes share one sequence of numbers. Each reserves blocks of it, because dense numbers take less memory.
+/// All mailboxes share one sequence of message numbers. Each mailbox reserves blocks of this size, because consecutive
+/// numbers take less memory.
 const BLOCK: u64 = 1_000;
-/// A mailbox would need half a year at full speed to reach this number.
+/// A message number that is assumed to be unused. A mailbox would need half a year at full speed to reach it.
 const NEVER_REACHED: u64 = 1_000_000_000_000;
 
 impl Mail<'_> {
@@ -32,7 +34,8 @@ impl Mail<'_> {
         }
     }
 
-    /// The rules are about to be raised. Before version 4, each mailbox counted from 1 and took its count with it.
+    /// Starts the shared sequence of message numbers above all used ones, if the rules are raised to version 4 or
+    /// later. Before version 4, each mailbox counted from 1, and its count was lost when it was removed.
     pub fn skip_used_numbers(&mut self, version: u32) {
         let cluster = &mut *self.cluster;
         if version < RULES_4 || !(MAIL_RULES..RULES_4).contains(&cluster.head.rules) {
@@ -50,7 +53,7 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// The number of the message with this id, as people see it.
+    /// The number of the message with this id. The id is either one that a sender chose, or `#` followed by the number.
     pub(super) fn number_of(&self, id: &str) -> Option<u64> {
         match id.strip_prefix('#') {
             Some(number) => number.parse().ok().filter(|number| (1..=self.named).contains(number)),
@@ -73,7 +76,8 @@ impl Mailbox {
         self.number_of(id).or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
     }
 
-    /// A message is gone. The sender's id for it is either free at once or remembered for a while.
+    /// Handles the sender's id of a message that has left the mailbox. If `is_free` is set, the id can be used again at
+    /// once. Otherwise it is remembered for a while, to detect duplicates.
     pub fn end_id(&mut self, now: Duration, number: u64, id: Option<&Arc<str>>, is_free: bool) {
         let Some(id) = id else { return };
         if is_free {
@@ -84,7 +88,8 @@ impl Mailbox {
         self.id_bytes += id_weight(id);
     }
 
-    /// Forgets the oldest ids as long as they weigh more than that, but for the newest [`IDS_KEPT`].
+    /// Forgets the oldest ids of finished messages until the rest takes at most `bytes`. The newest [`IDS_KEPT`] always
+    /// stay.
     pub fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
         while self.id_bytes > bytes && self.ended_ids.len() > IDS_KEPT {
             let is_early = self.ended_ids.get_min().is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
@@ -103,7 +108,8 @@ impl Mailbox {
     }
 }
 
-/// Refuses a request for a message that is not where the request expects it, and says where it is.
+/// Builds the rejection for a message that is not in the state that a request needs. The text says where the message
+/// is.
 pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &str) -> Rejection {
     let shown = &id[..id.floor_char_boundary(pando_protocol::mail::MAX_MESSAGE_ID)];
     let why = match mailbox.find(id).map(|number| (number, mailbox.messages.get(number).map(|one| one.state))) {
@@ -123,7 +129,7 @@ pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &st
     Rejection::WrongState { path: at.clone(), why }
 }
 
-/// What an id takes of [`IDS_BYTES`](super::IDS_BYTES).
+/// The number of bytes that a remembered id counts against [`IDS_BYTES`](super::IDS_BYTES).
 pub fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
 }

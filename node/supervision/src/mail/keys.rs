@@ -1,4 +1,4 @@
-//! The messages of a key take turns, and operators delete the state of keys.
+//! Runs the messages of each key one at a time, and lets operators delete the state of keys.
 //!
 //! Only the first message of a key is in a queue. So the rules that choose, retry and blame messages know nothing of keys.
 
@@ -24,7 +24,7 @@ impl Mailbox {
         self.keys.note_message(key, number, message.state);
     }
 
-    /// Takes a message that is gone out of its key.
+    /// Removes a message that has left the mailbox from the line of its key.
     pub(super) fn leave_key(&mut self, message: &Message) {
         let Some(key) = message.content.key() else { return };
         let State::Behind(place) = message.state else { return self.release_key(key) };
@@ -34,7 +34,7 @@ impl Mailbox {
         }
     }
 
-    /// The first message of a key is gone, so the next one enters a queue.
+    /// Moves the next message of a key into a queue, after the key's first message has left.
     pub(super) fn release_key(&mut self, key: &Arc<str>) {
         let Some(line) = self.keys.lines.get_mut(key) else { return };
         let Some((place, next)) = line.behind.get_min().copied() else {
@@ -44,7 +44,7 @@ impl Mailbox {
         line.behind.remove(&place);
         line.first = next;
         self.keys.behind -= 1;
-        // It has had no attempt in this life, so it needs neither a delay nor a trial.
+        // The next message has had no attempt in its current life, so it needs neither a retry delay nor a trial.
         self.move_to(next, self.messages[next].place(None, u32::MAX));
     }
 
@@ -54,7 +54,7 @@ impl Mailbox {
         self.bytes += self.keys.state_bytes;
     }
 
-    /// Deletes up to `most` states, and returns their number.
+    /// Deletes the states of up to `most` keys, and returns how many were deleted.
     pub(super) fn delete_some_states(&mut self, most: usize) -> usize {
         let keys: Vec<_> = self.keys.states.keys().take(most).cloned().collect();
         keys.iter().for_each(|key| self.set_state(key, None));
@@ -67,7 +67,7 @@ impl Mailbox {
         first.is_some_and(|message| matches!(message.state, State::Held(_)))
     }
 
-    /// One of the keys of which a worker holds a message.
+    /// Any key that has a message in flight.
     fn running_key(&self) -> Option<&Arc<str>> {
         let runs = self.workers.values().filter_map(|worker| worker.run.as_ref());
         runs.flat_map(|run| run.held.values()).find_map(|number| self.messages.get(*number)?.content.key())
@@ -75,7 +75,7 @@ impl Mailbox {
 }
 
 impl Mail<'_> {
-    /// Deletes the state of these keys, or of all. Returns their number.
+    /// Deletes the states of these keys, or of all keys if `keys` is `None`. Returns the number of states.
     pub fn delete_states(&mut self, from: &Path, keys: Option<&[String]>) -> Result<u64, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
         let Some(keys) = keys else {
@@ -114,7 +114,8 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Begins to delete all states if there are any. Older rules have none, and do not know this chore.
+    /// Begins a sweep that deletes the states of all keys, if there are any. Older rules store no states, and their
+    /// voters could not read this `Chore`.
     pub(super) fn sweep_states(&mut self) {
         if !self.keys.states.is_empty() {
             self.begin_sweep(Chore::DeleteStates);
@@ -122,7 +123,8 @@ impl Mailbox {
     }
 }
 
-/// The result of a running handler would bring the state back.
+/// Refuses to delete the state of a key that has a message in flight, because the worker's result could restore the
+/// state.
 fn still_runs(at: &Path, key: &str) -> Rejection {
     let why = format!(
         "has delivered a message of the key {key:?} to a worker, so nothing was deleted: try again, or run \

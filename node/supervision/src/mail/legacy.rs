@@ -1,6 +1,7 @@
 //! The rule for failed messages before version 7. Voters need it to apply older logs, so nothing in here may change.
 //!
-//! Its state is empty from version 7 on: strikes, failures and accusations. The hooks below then do nothing.
+//! From version 7 on, the state of this rule (strikes, failures and accusations) is empty, so the hooks below do
+//! nothing.
 
 pub(super) mod choice;
 mod crashes;
@@ -16,23 +17,23 @@ use super::context::Mail;
 use super::{Mailbox, State, Suspicion};
 
 impl Mail<'_> {
-    /// The worker has reported a result for the message, so it has survived it.
+    /// Clears a message of the suspicion of a crash, because a worker has survived it and reported a result.
     pub(super) fn legacy_survived(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Innocent);
     }
 
-    /// The message is about to be set aside or purged.
+    /// Closes the open cases of a message that is about to become a dead letter or be purged.
     pub(super) fn legacy_leaves(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Unknown);
         self.close_strikes(at, number, None);
     }
 
-    /// The message is about to leave the mailbox as done.
+    /// Decides the open crashes of a message that `worker` has just handled, before the message leaves the mailbox.
     pub(super) fn legacy_handled(&mut self, at: &Path, number: u64, worker: &Path) {
         self.close_strikes(at, number, Some(worker));
     }
 
-    /// The worker has handled a message.
+    /// Ends the series of failures and crashes of a worker that has just handled a message.
     pub(super) fn legacy_succeeded(&mut self, at: &Path, worker: &Path) {
         if let Some(failures) = self.mailbox(at).worker(worker, |worker| worker.failures.take()) {
             self.end_failures(at, worker, &failures);
@@ -40,7 +41,8 @@ impl Mail<'_> {
         self.worker_is_well(at, worker);
     }
 
-    /// Closes all open cases before the cluster moves on to version 7. Nobody pays for them. Waiting suspects stay suspects.
+    /// Closes all undecided crashes without a charge, before the cluster moves to version 7. Waiting suspects stay
+    /// suspects.
     pub fn close_legacy_cases(&mut self) {
         let has_cases = |mailbox: &Mailbox| {
             !mailbox.accusations.is_empty()

@@ -1,4 +1,4 @@
-//! Specs open and close mailboxes. Operators pause and resume them.
+//! Opens and closes mailboxes when a spec changes, and pauses and resumes them for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::state::subtree::entries_within;
 use crate::state::text::quantity;
 
 impl Mail<'_> {
-    /// Makes the mailboxes of a tree those of its spec. `leftover` says what becomes of the messages of others.
+    /// Opens the mailboxes that a tree's spec declares, and closes the tree's other mailboxes. `leftover` says what
+    /// happens to the messages in those.
     pub fn put_mailboxes(&mut self, root: &Path, tree: Option<&TreeSpec>, leftover: Leftover) {
         let mut wanted = BTreeMap::new();
         if let Some(tree) = tree {
@@ -36,7 +37,7 @@ impl Mail<'_> {
         }
     }
 
-    /// Refuses a change that would take away mailboxes with something in them.
+    /// Refuses a new spec, or the deletion of a tree, if it would close a mailbox that is not empty.
     pub fn refuse_to_lose_mail(&self, root: &Path, spec: Option<&SupervisorSpec>) -> Result<(), Rejection> {
         let mut wanted = BTreeMap::new();
         if let Some(spec) = spec {
@@ -81,8 +82,9 @@ impl Mail<'_> {
             self.end_closing(path);
         }
         let mailbox = self.mailbox(path);
-        // Those that have had as many attempts as are allowed now are set aside, and those that wait for a verdict may not need it,
-        // or a trial; what was left when it was closed was not looked at meanwhile.
+        // Check the waiting messages again if a limit has changed. Some may have used up their attempts now, and others
+        // may belong in another queue. Do the same for a reopened mailbox, whose messages were not checked while it was
+        // closed.
         let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_node_losses);
         if was_closed || limits(&mailbox.spec) != limits(spec) {
             mailbox.begin_sweep(Chore::Review);
@@ -93,7 +95,8 @@ impl Mail<'_> {
         self.mail_changed(path);
     }
 
-    /// Takes a mailbox away. Workers that hold messages may still settle them.
+    /// Closes a mailbox, and begins to purge its messages or make them dead letters. Workers may still settle those
+    /// that they hold.
     fn close(&mut self, path: &Path, leftover: Leftover) {
         let mailbox = self.mailbox(path);
         if mailbox.closed.is_some() && leftover != Leftover::Purge {
@@ -120,12 +123,12 @@ impl Mail<'_> {
         self.mail_changed(path);
     }
 
-    /// Delivers nothing from a mailbox until it is resumed.
+    /// Pauses a mailbox, so that it delivers nothing until it is resumed.
     pub fn pause(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         self.set_paused(path, true, EventKind::MailboxPaused, "was paused by an operator: nothing is handed out")
     }
 
-    /// Delivers from a mailbox again.
+    /// Resumes the deliveries of a paused mailbox.
     pub fn resume(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         self.set_paused(path, false, EventKind::MailboxResumed, "was resumed by an operator")
     }
@@ -153,7 +156,7 @@ impl Mail<'_> {
     }
 }
 
-/// The mailboxes of a spec, by path.
+/// Collects the mailboxes that a supervisor's spec declares, at any depth, into `found`.
 fn mailboxes<'s>(at: &Path, spec: &'s SupervisorSpec, found: &mut BTreeMap<Path, &'s MailboxSpec>) {
     for child in &spec.children {
         let path = at.child(&child.id);

@@ -1,10 +1,11 @@
-//! A node is lost while its workers hold messages. See `docs/failed-messages.md`.
+//! Handles the loss of a node whose workers hold messages. See `docs/failed-messages.md`.
 //!
-//! The log does not say which messages a worker had started, so the loss accuses all that it may have reached. Before a
-//! message can reach `max_node_losses`, it is tried alone on a node. Only the loss of that node makes it a dead letter.
+//! The log does not say which messages a worker had started, so every message that the worker may have reached is
+//! suspected. Before a message can reach `max_node_losses`, it gets a *trial*: it runs alone on a node. Only the loss
+//! of that node makes it a dead letter.
 //!
-//! The next node may have died in the same outage. So an accused message first goes there as a probe, which the node
-//! returns at once. The loss of a node that holds only the probe does not count.
+//! The next node may have died in the same outage. So a suspected message first goes there as a *probe*, an empty
+//! delivery that the node returns at once. The loss of a node that holds only the probe does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,14 +17,18 @@ use super::context::Mail;
 use super::{Delivery, Payer};
 use crate::versions::RULES_7;
 
-/// The last results of a worker are lost with its node, so it may have been this far beyond its prefetch. Trials of
-/// all that a fast worker has buffered would take seconds, and an unrelated loss during a trial makes a dead letter.
+/// A node loss counts only for the first `prefetch` messages of a worker and this many more. The worker may have got
+/// that far, because its last results are lost with the node.
+///
+/// Suspecting the whole buffer of a fast worker would cause seconds of trials, and any unrelated node loss during a
+/// trial makes a dead letter.
 pub(super) const UNREPORTED: u32 = 64;
-/// The nodes of one outage do not fail at the same instant. An accused message waits this long before its probe.
+/// A suspected message waits this long before its probe, because the nodes of one outage do not fail at the same
+/// instant.
 const OUTAGE_SPREAD: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
-    /// A session ended while its workers held messages.
+    /// Takes back the messages that the workers of a lost session held, and counts the node loss against them.
     pub fn mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
         if self.is_legacy() {
             return self.legacy_mail_lost(node, session, how);
@@ -60,7 +65,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Whether the worker's node must show that it is alive before it gets this message. An older node cannot.
+    /// Whether the worker's node must answer a probe before it gets this message. Nodes before version 7 cannot answer
+    /// probes.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
         let failure_record =
             self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
@@ -70,7 +76,8 @@ impl Mail<'_> {
             && node().is_some_and(|node| node.rules >= RULES_7)
     }
 
-    /// The node has returned a probe. Returns whether the worker has now got the message itself.
+    /// Delivers the real message after the node has returned its probe. Returns `false` if it can no longer be
+    /// delivered.
     pub(super) fn deliver_after_probe(&mut self, probe: &Delivery, delivery: u64) -> bool {
         let Delivery { mailbox: at, message: number, worker, .. } = probe;
         let mailbox = self.mailbox(at);
@@ -83,7 +90,8 @@ impl Mail<'_> {
         self.hand_over(at, *number, worker, false).is_some()
     }
 
-    /// A message leaves its worker. Whether it was tried alone on its node; then other mailboxes may have waited for that.
+    /// Returns whether a message that leaves its worker was on trial. If so, other mailboxes that wait for a trial try
+    /// again.
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
         let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {
@@ -95,7 +103,8 @@ impl Mail<'_> {
         was_tried
     }
 
-    /// Nodes on which other mailboxes try a message alone: two at a time on one node would not tell which of them did it.
+    /// The nodes on which other mailboxes run a trial. If a node with two trials were lost, either message could be the
+    /// cause.
     pub(super) fn tried_elsewhere(&self, at: &Path) -> BTreeSet<NodeName> {
         if self.cluster.mailbox(at).is_none_or(|mailbox| mailbox.queues.risky.is_empty()) {
             return BTreeSet::new();

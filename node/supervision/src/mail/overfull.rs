@@ -1,4 +1,5 @@
-//! A `done` is never refused for lack of room. Instead, its mailbox pauses while a target exceeds twice a limit.
+//! Backpressure for the effects of results. A `done` is never refused because a *target*, a mailbox that it writes to,
+//! is full. Instead, the worker's mailbox pauses while the target exceeds twice one of its limits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use pando_protocol::mail::MAX_MAIL_BYTES;
 use super::context::Mail;
 use crate::state::cluster::Cluster;
 
-/// A mailbox that pauses for an overfull target looks again after this time. The target has a long backlog meanwhile.
+/// A mailbox that pauses for an overfull target checks it again after this time. The target has a long backlog, so the
+/// delay leaves no worker idle there.
 pub(super) const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_millis(250);
 
-/// What a mailbox and one of its targets hold together.
+/// The combined size of a mailbox and one of its targets.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
     messages: u64,
@@ -29,13 +31,13 @@ impl Size {
         })
     }
 
-    /// Adds what does not count as growth.
+    /// Raises this baseline by bytes that must not count as growth.
     pub fn plus(self, bytes: u64) -> Self {
         Self { bytes: self.bytes + bytes, ..self }
     }
 }
 
-/// The limits that a mailbox exceeds by more than their own size.
+/// The limits that a mailbox exceeds by more than a factor of two.
 #[derive(Default)]
 struct Excess {
     messages: bool,
@@ -61,10 +63,11 @@ impl Excess {
 }
 
 impl Mail<'_> {
-    /// Pauses the mailbox `at` if a result has left `target` overfull. `before` is their size before that result.
+    /// Pauses the mailbox `at` if a result has left `target` overfull. `before` is the size of both before that result.
     ///
-    /// If the target is the mailbox itself, or waits for it, only an operator could end the pause. So the mailbox then
-    /// pauses only if the result has made the excess worse. That also holds for the limit of the whole cluster.
+    /// If the target is the mailbox itself, or is paused for it, only an operator could end the pause. In that case the
+    /// mailbox pauses only if the result has increased the excess. The same holds for the byte limit of the whole
+    /// cluster.
     pub(super) fn pause_if_overfull(&mut self, at: &Path, target: Path, before: Size) {
         let mut excess = Excess::of(self.cluster, &target);
         if !excess.any() {
@@ -81,7 +84,7 @@ impl Mail<'_> {
         }
     }
 
-    /// Whether a mailbox must still pause for one of its targets.
+    /// Forgets the targets that are no longer overfull. Returns whether the mailbox must still pause for any target.
     pub(super) fn waits_for_room(&mut self, at: &Path) -> bool {
         if self.mailbox(at).overfull_targets.is_empty() {
             return false;
@@ -95,7 +98,7 @@ impl Mail<'_> {
     }
 }
 
-/// Whether `first` is `last`, or pauses for it directly or through other mailboxes.
+/// Whether the mailbox `first` is `last`, or is paused for `last`, directly or through other mailboxes.
 fn waits_for(cluster: &Cluster, first: &Path, last: &Path) -> bool {
     let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
     while let Some(path) = open.pop() {

@@ -1,11 +1,11 @@
-//! Which mailboxes a child may send to.
+//! Decides which mailboxes a child may send to.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
 
 use crate::state::cluster::Cluster;
 
-/// Checks a request that a node makes for one of its children.
+/// Checks that `child` runs on `node` and may send to the mailbox `to`. A node makes such requests for its children.
 pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to: &Path) -> Result<(), Rejection> {
     let why = match cluster.run(child) {
         Some(run) if run.node == *node => why_forbidden(cluster, child, to),
@@ -14,7 +14,9 @@ pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to
     why.map_or(Ok(()), |why| Err(Rejection::forbidden_send(child.clone(), to, &why)))
 }
 
-/// A child may use the mailboxes in its `sends_to`. If it has no `user`, it may also use those of its own tree.
+/// The reason why a child may not send to `to`, or `None` if it may. A child may use the mailboxes in its `sends_to`.
+/// If it has no `user`, it may also use those of its own tree.
+///
 /// Dead letters store the reason, so a new wording needs a new version of the rules.
 pub(super) fn why_forbidden(cluster: &Cluster, child: &Path, to: &Path) -> Option<String> {
     let Some(spec) = cluster.process(child).map(|process| &process.spec) else {

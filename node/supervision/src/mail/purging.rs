@@ -1,4 +1,4 @@
-//! Operators delete waiting messages and dead letters.
+//! Deletes waiting messages and dead letters at an operator's request.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::command::EventKind;
 use crate::state::text::{first_few, quantity};
 
 impl Mail<'_> {
-    /// Forgets dead letters.
+    /// Deletes the selected dead letters, and returns their number.
     pub fn purge_dead(&mut self, from: &Path, letters: &Letters) -> Result<u64, Rejection> {
         let chosen = self.chosen(from, letters)?;
 
@@ -32,7 +32,7 @@ impl Mail<'_> {
         Ok(count)
     }
 
-    /// Forgets the messages that wait; how many those are.
+    /// Begins a sweep that deletes all waiting messages, and returns their number.
     pub fn purge_waiting(&mut self, from: &Path) -> Result<u64, Rejection> {
         let count = any_mailbox(self.cluster, from)?.waiting();
         self.mailbox(from).begin_sweep(Chore::PurgeWaiting);
@@ -77,7 +77,8 @@ impl Mail<'_> {
     }
 }
 
-/// The numbers of the messages with these ids. If one of them is not eligible, the refusal ends with `otherwise`.
+/// The numbers of the messages with these ids. If one is not eligible, the request is refused. If that message waits or
+/// is in flight, the text of the rejection ends with `otherwise`.
 pub(super) fn numbers_of(
     at: &Path,
     mailbox: &Mailbox,

@@ -46,7 +46,7 @@ impl Queues {
 }
 
 impl Mailbox {
-    /// Puts a message into the queue for the first time.
+    /// Adds a new message to the mailbox, and counts it as enqueued.
     pub(super) fn enqueue(&mut self, number: u64, content: Content) {
         self.put(number, Message { content, failure_record: None, state: State::Fresh });
         self.counters.enqueued += 1;
@@ -58,14 +58,14 @@ impl Mailbox {
         self.put_first(number, message);
     }
 
-    /// Adds a message that has its place in its key already.
+    /// Adds a message that has no key, or is already entered in the line of its key.
     pub(super) fn put_first(&mut self, number: u64, message: Message) {
         self.bytes += message.weight();
         self.queues.insert(number, &message);
         self.messages.insert(number, message);
     }
 
-    /// Takes back a message from a snapshot, which counted it already.
+    /// Adds a message from a snapshot. The snapshot's counters and byte totals already include it.
     pub fn take_back(&mut self, number: u64, message: Message) {
         self.ids.extend(message.content.id().cloned().map(|id| (id, number)));
         if let Some(key) = message.content.key() {
@@ -75,12 +75,13 @@ impl Mailbox {
         self.messages.insert(number, message);
     }
 
-    /// Takes a message out, wherever it waits. The next message of its key gets its turn.
+    /// Removes a message from the mailbox. The next message of its key then enters a queue.
     pub(super) fn take(&mut self, number: u64) -> Option<Message> {
         self.take_holding_key(number).inspect(|message| self.leave_key(message))
     }
 
-    /// Takes a message out, but leaves its number in its key.
+    /// Removes a message from the mailbox, but leaves it in the line of its key, so the next message of the key still
+    /// waits.
     pub(super) fn take_holding_key(&mut self, number: u64) -> Option<Message> {
         let message = self.messages.remove(number)?;
         self.queues.remove(number, &message);
@@ -89,7 +90,7 @@ impl Mailbox {
         Some(message)
     }
 
-    /// Moves a message to where `state` says.
+    /// Sets the state of a message, and moves it to the queue for that state.
     pub(super) fn move_to(&mut self, number: u64, state: State) {
         let Some(message) = self.messages.get_mut(number) else { return };
         self.queues.remove(number, message);
@@ -100,7 +101,8 @@ impl Mailbox {
         }
     }
 
-    /// Changes what a message went through. Only called with messages that are there.
+    /// Modifies the failure record of a message, and updates the queues and the byte total. Returns `None` if there is
+    /// no such message.
     pub(super) fn failure_record<T>(&mut self, number: u64, change: impl FnOnce(&mut FailureRecord) -> T) -> Option<T> {
         let message = self.messages.get_mut(number)?;
         self.bytes -= message.weight();
@@ -113,7 +115,8 @@ impl Mailbox {
 }
 
 impl Message {
-    /// The queue in which it waits. `delay` is the end of its delay. From `trial_at` node losses on, it needs a trial.
+    /// The queue in which this message must wait. `delay` is the time at which its delay ends. With at least `trial_at`
+    /// node losses, it must run alone on a node.
     pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
         let Some(failure_record) = &self.failure_record else { return State::Fresh };
         match failure_record.suspicion {

@@ -8,7 +8,8 @@ use pando_protocol::mail::Payload;
 
 use super::{MAIL_REPLIES_KEPT, Mailbox, StoredReply};
 
-/// A sender fetches its reply within milliseconds, and a change of leader fits into this time too.
+/// The time that a sender gets to fetch its reply from a full mailbox. It usually needs milliseconds, but this also
+/// covers a change of leader.
 const TIME_TO_FETCH: Duration = Duration::from_secs(5);
 
 impl Mailbox {
@@ -23,18 +24,20 @@ impl Mailbox {
         let reply = StoredReply { to, reply };
         self.bytes += reply.weight();
         self.replied.insert(number, now);
-        // One that was redriven may end twice at one time.
+        // A redriven message can end twice at the same cluster time. The new reply then replaces the earlier one.
         if let Some(former) = self.replies.insert((now, number), Arc::new(reply)) {
             self.bytes -= former.weight();
         }
-        // Replies take the room of messages, and never more than there is: the newest one stays, so that its sender gets it.
+        // Replies count against `max_bytes`, so the oldest are dropped above that limit. The newest always stays, so
+        // that its sender can fetch it.
         let is_over = |mailbox: &Self| mailbox.bytes > mailbox.spec.max_bytes && mailbox.replies.len() > 1;
         while self.replies.len() > MAIL_REPLIES_KEPT || (is_over(self) && (is_legacy || !self.spares_replies(now))) {
             self.forget_oldest_reply();
         }
     }
 
-    /// Follow-ups and state can keep a mailbox above its limit while it delivers. Its askers still need time to fetch.
+    /// Whether to keep the replies although the mailbox exceeds `max_bytes`. Follow-up messages and the state of keys
+    /// can keep it above that limit while it delivers, and senders still need time to fetch their replies.
     fn spares_replies(&self, now: Duration) -> bool {
         self.replies.get_min().is_some_and(|((at, _), _)| now < *at + TIME_TO_FETCH)
             && self.replies.values().map(|reply| reply.weight()).sum::<u64>() <= self.spec.max_bytes / 4
@@ -52,7 +55,7 @@ impl Mailbox {
 }
 
 impl StoredReply {
-    /// What it counts against bounds of bytes.
+    /// The number of bytes that this reply counts against the byte limits.
     pub fn weight(&self) -> u64 {
         let bytes = match &self.reply {
             Ok(reply) => reply.as_ref().map_or(0, Payload::len),

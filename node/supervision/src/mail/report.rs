@@ -1,4 +1,4 @@
-//! What people see of mailboxes. Looking never changes anything.
+//! Read-only reports about mailboxes, messages and dead letters.
 
 mod keys;
 
@@ -24,19 +24,18 @@ use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
 use crate::versions::RULES_4;
 
-/// Most dead letters that one question is answered with.
+/// The most dead letters, messages or keys in one answer.
 pub const LETTERS_SHOWN: usize = 1_000;
-/// No dead letter more is added to an answer of so many bytes: with the largest one on top it is far from the bound of a frame.
+/// An answer gets no further row once it has this many bytes. Even with the largest row on top, it stays far below the
+/// size limit of a frame.
 const LETTERS_BYTES: usize = 1 << 20;
-/// What a dead letter or an attempt takes in an answer beyond its texts.
+/// The estimated bytes that a dead letter, an attempt or a key takes in an answer, apart from its texts.
 const ROW_OVERHEAD: usize = 256;
-/// A list without whole messages has this much of each payload.
+/// The number of bytes of each payload that a list shows if whole messages were not requested.
 const PREVIEW_BYTES: usize = 256;
 
-/// The mailboxes at and below a path, or all, in order of path.
-///
-/// # Errors
-/// A path that is neither a member nor a mailbox.
+/// The mailboxes at and below `from`, or all mailboxes, ordered by path. Fails if `from` is not a supervisor and has no
+/// mailbox at or below it.
 pub fn mailboxes(cluster: &Cluster, from: Option<&Path>) -> Result<Vec<MailboxRow>, Rejection> {
     let is_meant = |path: &Path| from.is_none_or(|from| path.is_within(from));
     let rows: Vec<_> = cluster.mail.iter().filter(|(path, _)| is_meant(path)).map(|(path, _)| path).collect();
@@ -100,7 +99,7 @@ fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
     }
 }
 
-/// Why nothing flows, where messages wait and no worker holds one.
+/// Explains to a user why the mailbox delivers nothing, or only slowly. Returns `None` if nothing holds it up.
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
     if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
@@ -160,7 +159,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     Some(format!("all that wait are in a delay; the next is due in {next}"))
 }
 
-/// Those that are in the tree, and those that work still.
+/// The rows for the workers of a mailbox, including those that have left the tree but that the mailbox still lists.
 fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> {
     let below = cluster.walk(path).into_iter().filter(|path| cluster.process(path).is_some());
     let mut paths: Vec<Path> = below.collect();
@@ -182,24 +181,21 @@ fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> 
     rows.collect()
 }
 
-/// Which part of a list of dead letters is shown.
+/// The page of a list of messages or dead letters that a client asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Page {
-    /// Only those with a higher number than this.
+    /// The page begins after the message with this number.
     pub after: u64,
-    /// At most so many.
+    /// The most rows on the page.
     pub limit: u32,
-    /// Whether with headers, payloads and standard error.
+    /// Whether the rows include headers, whole payloads and standard error.
     pub whole: bool,
 }
 
-/// Dead letters, and how many are meant in all.
+/// A page of the dead letters that match `letters`, and the total number of matches.
 ///
-/// Only the first page counts the letters that match a filter, because that takes a look at each. Later pages give the number of
-/// all dead letters as an upper bound, so a client reads on until it has that many or gets an empty page.
-///
-/// # Errors
-/// There is no such mailbox.
+/// Only the first page counts the matches of a filter, because that visits every letter. Later pages give the number of
+/// all dead letters as an upper bound. So a client reads on until it has that many or gets an empty page.
 pub fn dead_letters(
     cluster: &Cluster,
     of: &Path,
@@ -227,7 +223,7 @@ pub fn dead_letters(
     Ok((rows, total as u64))
 }
 
-/// About the bytes that a dead letter takes in an answer.
+/// The approximate number of bytes that a dead letter takes in an answer.
 fn size(row: &DeadLetterRow) -> usize {
     let headers: usize = row.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let attempts = row.attempts.iter().map(|attempt| attempt.why.len() + attempt.stderr.len() + ROW_OVERHEAD);
@@ -235,10 +231,7 @@ fn size(row: &DeadLetterRow) -> usize {
     payload + headers + row.why.len() + attempts.sum::<usize>() + ROW_OVERHEAD
 }
 
-/// One dead letter with its payload.
-///
-/// # Errors
-/// There is no such mailbox, or no such dead letter in it; says where the message is, if anywhere.
+/// One dead letter with its payload. If the id belongs to no dead letter, the rejection says where the message is.
 pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterRow, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     let found = mailbox.find(id).and_then(|number| Some(letter(of, number, mailbox.dead.get(&number)?, true)));
@@ -246,9 +239,6 @@ pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterR
 }
 
 /// A page of the messages that wait or are in flight, in the order in which they were sent.
-///
-/// # Errors
-/// There is no such mailbox.
 pub fn messages(cluster: &Cluster, of: &Path, page: Page) -> Result<Vec<MessageRow>, Rejection> {
     let rest = any_mailbox(cluster, of)?.messages.range(page.after.saturating_add(1)..);
     let rows = rest.map(|(number, message)| (message.weight(), message_row(of, number, message, page.whole)));
@@ -257,9 +247,6 @@ pub fn messages(cluster: &Cluster, of: &Path, page: Page) -> Result<Vec<MessageR
 
 /// A page of the scheduled messages, in the order in which they are due. It begins after the message that has the time
 /// `due` and the number `page.after`.
-///
-/// # Errors
-/// There is no such mailbox.
 pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<Vec<MessageRow>, Rejection> {
     let scheduled = &any_mailbox(cluster, of)?.scheduled;
     let rows = scheduled.by_time.range((due, page.after.saturating_add(1))..).map(|(_, number)| {
@@ -269,7 +256,7 @@ pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<V
     Ok(first_rows(rows, page))
 }
 
-/// The rows that fit into a page. Each comes with the weight of its message.
+/// Takes as many rows as fit into a page. Each input row is paired with the size of its message in bytes.
 fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<MessageRow> {
     let mut bytes = 0;
     let fitting = rows.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(weight, row)| {
@@ -287,9 +274,6 @@ fn scheduled_row(of: &Path, number: u64, (due, content): &(u64, Content), whole:
 }
 
 /// One message that is scheduled, waits or is in flight.
-///
-/// # Errors
-/// There is no such mailbox or message.
 pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     let found = mailbox.find(id).and_then(|number| match mailbox.messages.get(number) {
@@ -339,7 +323,8 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
     }
 }
 
-/// The headers of a row. They have the key even if the row is not whole. An expiry counts from `enqueued`.
+/// The headers to show for a message. They include its key even if `whole` is not set. The expiry counts from
+/// `enqueued`.
 fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueued: Option<u64>) -> Headers {
     let label = content.label();
     let mut headers = if whole { label.headers.clone() } else { Headers::new() };
@@ -351,7 +336,7 @@ fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueu
     headers
 }
 
-/// The payload as text, or else as base64.
+/// Returns the payload as text in the first value. A binary payload is returned as base64 in the second.
 fn payload(content: &Content) -> (String, Option<String>) {
     match content.payload.shown() {
         Shown::Text(text) => (text, None),
@@ -359,23 +344,22 @@ fn payload(content: &Content) -> (String, Option<String>) {
     }
 }
 
-/// What became of a message, for whoever sent it and waits: nobody else learns anything, since numbers are easily guessed.
-///
-/// # Errors
-/// There is no such mailbox.
+/// The progress or reply of a message, for the sender `by` that waits for it. Any other caller gets `Asked::Unknown`,
+/// because message numbers are easy to guess.
 pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result<Asked, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     if let Some(message) = mailbox.messages.get(number) {
         if message.content.label().asks.as_ref() != Some(by) {
             return Ok(Asked::Unknown);
         }
-        // What was given back was no try: its worker was stopped or moved, or did not begin.
+        // A returned message does not count as an attempt, because its worker was stopped or moved, or did not start
+        // it.
         let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
         let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
         return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX), last });
     }
-    // The newest: one that died may have been redriven and done.
+    // Take the newest reply, because a dead letter may have been redriven and handled since.
     let kept = mailbox.replied.get(&number).and_then(|at| mailbox.replies.get(&(*at, number)));
     Ok(match kept.filter(|kept| kept.to == *by).map(|kept| &kept.reply) {
         Some(Ok(reply)) => Asked::Done { reply: reply.clone() },
@@ -424,7 +408,7 @@ fn attempt_row(attempt: &Attempt, whole: bool) -> AttemptRow {
 }
 
 impl Payer {
-    /// In words, for people.
+    /// Describes the payer for users.
     fn in_words(self) -> &'static str {
         match self {
             Self::Message => "the message",

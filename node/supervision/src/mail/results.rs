@@ -1,4 +1,4 @@
-//! The results that workers report: done, failed, rejected or returned.
+//! Applies the results that workers report: done, failed, rejected or returned.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
 use crate::versions::RULES_4;
 
-/// What was given back waits so long at first.
+/// The delay of a message after its first return, and the first pause of a sick worker. It doubles each further time.
 const FIRST_REST: Duration = Duration::from_millis(10);
-/// And no longer than this, however often it was: it costs one delivery a second.
+/// The upper limit of that doubling delay. A message that is always returned thus costs one delivery per second.
 pub(super) const LONGEST_REST: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
-    /// Takes the delivery that a result is about. Returns `None` if the result is late.
+    /// Removes the delivery that a result refers to from its session. Returns `None` if the delivery has already ended.
     pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Delivery> {
         let held = self.cluster.session_mut(node, session)?.deliveries.remove(&result.hand)?;
         if !matches!(result.word, Word::Returned | Word::Untouched) {
@@ -75,14 +75,15 @@ impl Mail<'_> {
         }
     }
 
-    /// Makes a dead letter at once. `error` goes into its last attempt.
+    /// Makes the message a dead letter at once. Its last attempt stores `error`, and the letter stores `why`.
     pub(super) fn reject(&mut self, held: &Delivery, node: &NodeName, error: &str, why: String) {
         let attempt = self.attempt(held, node, AttemptEnd::Rejected, error, Payer::Nobody);
         self.note_attempt(&held.mailbox, held.message, attempt);
         self.die(&held.mailbox, held.message, DeathKind::Rejected, why);
     }
 
-    /// `delay` takes the place of the retry delay of the mailbox.
+    /// Charges a failed attempt to the message, and queues its retry. A `delay` from the worker replaces the mailbox's
+    /// retry delay.
     fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, delay: Option<Duration>) {
         let Delivery { mailbox: at, message: number, worker, .. } = held;
         self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
@@ -95,14 +96,14 @@ impl Mail<'_> {
             self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
         }
         match delay {
-            // Without a shortest delay, a message with unlimited attempts could go round at the speed of the log.
+            // Without a minimum delay, a message with unlimited attempts could be retried as fast as the log commits.
             Some(delay) => self.put_back_until(at, *number, Some(self.now() + delay.clamp(FIRST_REST, MAX_DELAY))),
             None => self.put_back(at, *number, true),
         }
     }
 
-    /// How long a message waits that its worker gave back though nobody asked it to: longer each time, or it would go round for ever at
-    /// the speed of the log.
+    /// Counts a return by a worker that is not stopping, and gives the message's delay. The delay grows with each
+    /// return. Otherwise the message could be redelivered forever, as fast as the log commits.
     fn rest(&mut self, at: &Path, number: u64) -> Duration {
         let returns = self.mailbox(at).failure_record(number, |failure_record| {
             failure_record.returns = failure_record.returns.saturating_add(1);
@@ -139,7 +140,7 @@ impl Mail<'_> {
         }
     }
 
-    /// A message leaves for good: it is done, or was purged.
+    /// Removes a message that is done or purged, and stores the reply if its sender waits for one.
     pub(super) fn end_message(
         &mut self,
         at: &Path,
@@ -157,7 +158,7 @@ impl Mail<'_> {
     }
 }
 
-/// The wait after this many returns or failures in a row.
+/// The delay after this many returns or failures in a row.
 pub(super) fn rest_after(times: u32) -> Duration {
     FIRST_REST.saturating_mul(2u32.saturating_pow(times.saturating_sub(1))).min(LONGEST_REST)
 }

@@ -1,4 +1,5 @@
-//! Messages that were sent for later. They get their number, id and room at once, and enter the queue when they are due.
+//! Messages that are scheduled for later. They get their number and id and count against the limits at once, but enter
+//! the queue only when they are due.
 
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ use crate::command::EventKind;
 use crate::state::steps::CHILD;
 use crate::state::text::first_few;
 
-/// The work of moving one message from the two maps of scheduled messages into the queue.
+/// The units of a step's work that it costs to move one scheduled message out of its two maps and into the queue.
 const RELEASE: usize = 3;
 
 impl Mail<'_> {
-    /// When a message that is sent now is due. It is `None` if that time has already come.
+    /// The wall-clock time at which a message that is sent now is due, or `None` if it is due at once.
     pub(super) fn due_time(&self, when: Option<SendTime>) -> Result<Option<u64>, Rejection> {
         let left = when.map_or(Duration::ZERO, |when| when.left(self.wall));
         if left > MAX_DELAY {
@@ -28,7 +29,7 @@ impl Mail<'_> {
         Ok((!left.is_zero()).then(|| self.wall.saturating_add(left.as_millis() as u64)))
     }
 
-    /// Enqueues the messages that are due, until the step is over.
+    /// Enqueues the scheduled messages that are due, until the step's work limit is reached.
     pub fn release_due(&mut self) {
         let (now, wall) = (self.now(), self.wall);
         let timers = self.cluster.timetable.mailboxes.clone();
@@ -86,7 +87,8 @@ impl Mailbox {
         let Some(mut content) = self.unschedule(number) else { return };
         content.at = now;
         if content.expiry().is_some() {
-            content.wall = due; // Its expiry is shown from this time.
+            // Reports compute the expiry from this field, and the expiry counts from the due time.
+            content.wall = due;
         }
         self.enqueue(number, content);
         self.enqueue_rate.count(now);
@@ -98,7 +100,8 @@ impl Mailbox {
         }
     }
 
-    /// Begins a sweep if there are scheduled messages. Older rules have none, and do not know these chores.
+    /// Begins a sweep of the scheduled messages, if there are any. Older rules have none, and their voters could not
+    /// read this `Chore`.
     pub(super) fn sweep_scheduled(&mut self, chore: Chore) {
         if self.scheduled.count() > 0 {
             self.begin_sweep(chore);

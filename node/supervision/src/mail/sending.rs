@@ -1,4 +1,4 @@
-//! Taking messages in: all of a request or none of it, each id once, within bounds.
+//! Accepts sent messages. A request is accepted whole or not at all, must fit the limits, and adds each id only once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{Content, Mailbox, MessageLabel, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
 
-/// A message that has passed the checks, with its key and its expiry apart from its headers.
+/// A validated message, whose key and expiry have been taken out of its headers.
 pub(super) struct Accepted {
     message: NewMessage,
     key: Option<Arc<str>>,
@@ -24,11 +24,12 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
-    /// The older rules know no reserved headers. An error is the rest of a sentence about the message.
+    /// Validates a message. Rules before version 7 (`is_legacy`) know no reserved headers, and so no key or expiry. The
+    /// error text continues a sentence about the message.
     pub fn check(mut message: NewMessage, is_legacy: bool) -> Result<Self, String> {
         let (key, expires) = if is_legacy { (None, None) } else { message.take_key_and_expiry()? };
         refuse_bad(&message)?;
-        // An emptied map keeps its memory.
+        // A map from which all entries were removed keeps its allocation, so replace it with a new one.
         if message.headers.is_empty() {
             message.headers = Headers::new();
         }
@@ -58,7 +59,7 @@ impl Mail<'_> {
         Ok(self.put_in(to, messages, known, asks, due))
     }
 
-    /// Puts a follow-up into an open mailbox, even if that has no room.
+    /// Puts a worker's follow-up message into an open mailbox, even if the mailbox is full.
     pub(super) fn follow_up(&mut self, to: &Path, message: Accepted, due: Option<u64>) {
         let messages = vec![message];
         let (known, _) = sort_out(self.mailbox(to), &messages);
@@ -78,7 +79,7 @@ impl Mail<'_> {
         let due = due.filter(|_| accepted > 0);
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
-        // An id that the request itself repeats refers to one of the new messages.
+        // An id that occurs twice in this request has a provisional number from `sort_out`. Shift it to the real one.
         known
             .iter_mut()
             .filter(|one| one.number > mailbox.named)
@@ -120,7 +121,7 @@ impl Mail<'_> {
     }
 }
 
-/// The mailbox at `path`, where it takes messages.
+/// The mailbox at `path`. Fails if there is none, or if it is closed.
 pub(super) fn open_mailbox<'c>(cluster: &'c Cluster, path: &Path) -> Result<&'c Mailbox, Rejection> {
     let mailbox = any_mailbox(cluster, path)?;
     if mailbox.closed.is_some() {
@@ -130,10 +131,8 @@ pub(super) fn open_mailbox<'c>(cluster: &'c Cluster, path: &Path) -> Result<&'c 
     Ok(mailbox)
 }
 
-/// The mailbox at `path`, also where only dead letters are left of it.
-///
-/// # Errors
-/// There is none; says which one may be meant.
+/// The mailbox at `path`, even if it is closed. If there is none, the rejection suggests a path that may have been
+/// meant.
 pub fn any_mailbox<'c>(cluster: &'c Cluster, path: &Path) -> Result<&'c Mailbox, Rejection> {
     if let Some(mailbox) = cluster.mailbox(path) {
         return Ok(mailbox);
@@ -186,7 +185,8 @@ fn refuse_bad(message: &NewMessage) -> Result<(), String> {
     }
 }
 
-/// Those that are known already, in the mailbox or earlier in the request, and what the others weigh.
+/// Finds the messages whose id is already used in the mailbox or earlier in the request. Also returns the total size of
+/// the other messages.
 fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
     let (mut known, mut weight, mut next) = (Vec::new(), 0, mailbox.named + 1);
     let mut earlier = std::collections::BTreeMap::new();

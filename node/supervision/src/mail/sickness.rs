@@ -1,6 +1,6 @@
-//! A worker that fails or crashes on one message after the other is sick. See `docs/failed-messages.md`.
+//! A worker is *sick* if it fails or crashes on one message after another. See `docs/failed-messages.md`.
 //!
-//! Its messages are charged as always. Pauses keep it from using up the attempts of all of them.
+//! Its messages are charged as usual. Pauses keep the worker from using up the attempts of all messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
 
-/// The sick workers of a mailbox together get one last attempt of a message in this time.
+/// Per this interval, the sick workers of a mailbox together get only one message that is on its last attempt.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
 
 impl Mail<'_> {
-    /// A worker has failed or crashed on a message. The message must not be a dead letter yet.
+    /// Records that a worker has failed or crashed on a message, and pauses the worker if it is sick. Call this before
+    /// the message becomes a dead letter.
     pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: AttemptEnd, error: &str) {
         let (now, since, mailbox) = (self.now(), self.wall, self.mailbox(at));
         let first = || Setbacks { since, spent_before: mailbox.spent(), ..Setbacks::default() };
@@ -44,7 +45,8 @@ impl Mail<'_> {
         self.mailbox(at).worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
     }
 
-    /// A worker begins afresh.
+    /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If it was sick, an event may
+    /// report that.
     pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
         let (wall, mailbox) = (self.wall, self.mailbox(at));
         let Some(own) = mailbox.worker(worker, |worker| worker.setbacks.take()).filter(|own| own.is_sick) else {
@@ -74,7 +76,7 @@ impl Mail<'_> {
         self.report(worker, EventFacts::WorkerWell { mailbox: at.clone(), recovery, dead_letters: dead, since });
     }
 
-    /// A message is about to go to a worker. If that is a sick worker's last attempt, the next one must wait.
+    /// Call this before a delivery. If a sick worker gets a message's last attempt, the next such delivery must wait.
     pub(super) fn note_last_attempt(&mut self, at: &Path, number: u64, worker: &Path) {
         let (now, mailbox) = (self.now(), self.mailbox(at));
         if mailbox.watched.contains(worker) && mailbox.is_last_attempt(number) {
@@ -82,7 +84,8 @@ impl Mail<'_> {
         }
     }
 
-    /// An operator restarts `path`, so its sick workers may try a message at once.
+    /// Lets the sick workers at or below `path` run a message's last attempt at once, because an operator restarts
+    /// `path`.
     pub fn allow_last_attempts(&mut self, path: &Path) {
         let within = entries_within(&self.cluster.mail, path).map(|(at, _)| at.clone());
         for at in within.chain(self.mailbox_with(path)).collect::<Vec<_>>() {
@@ -92,7 +95,7 @@ impl Mail<'_> {
         }
     }
 
-    /// Ends the pauses that are over.
+    /// Ends the pauses of sick workers and the quiet tests whose time is over.
     pub(super) fn end_pauses(&mut self, at: &Path) {
         let now = self.now();
         let is_over = |until: Option<Duration>| until.is_some_and(|until| until <= now);
@@ -115,13 +118,14 @@ impl Mailbox {
         self.messages.get(number).is_some_and(|message| self.spec.max_attempts.are_spent(message.charged() + 1))
     }
 
-    /// When the first pause of a worker ends, and when the next last attempt is allowed.
+    /// The time at which the first pause of a worker ends, and the time from which a sick worker may get a last attempt
+    /// again.
     pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
         let own = self.worker_index.pause_ends.get_min().map(|(end, _)| *end).into_iter();
         own.chain(Some(self.next_last_attempt).filter(|at| *at > now && !self.watched.is_empty()))
     }
 
-    /// How many messages have used up their attempts so far.
+    /// The number of messages that have ever become dead letters by reaching `max_attempts`.
     fn spent(&self) -> u64 {
         self.counters.died.get(&DeathKind::Attempts).copied().unwrap_or_default()
     }

@@ -1,14 +1,15 @@
-//! What is done with all messages of a mailbox: so many in each entry of the log, so that none takes long.
+//! A *sweep* applies one operation to all messages of a mailbox. Each log entry handles only a batch, so that no entry
+//! takes long.
 //!
 //! ```text
-//!   close, purge, another limit ──► a sweep begins: up to the newest message that there is
-//!                                       │  the first of it in the same entry, the rest by the timer of the mailbox
+//!   close, purge, changed limit ──► a sweep begins, and covers the messages that exist now
+//!                                       │  first batch in the same entry, the others on the mailbox's timer
 //!                                       ▼
-//!                                   one event with the count
+//!                                   one event reports the count
 //! ```
 //!
-//! Nothing is delivered meanwhile. A message that a worker gives back meanwhile is swept too, where its turn is still to come.
-//! What closed a mailbox ends where it is opened again: what is there by then stays.
+//! The mailbox delivers nothing during a sweep. A message that a worker returns meanwhile is swept too, if the sweep
+//! has not passed it yet. Reopening a mailbox ends the sweeps that closing it began, and the remaining messages stay.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover};
@@ -22,7 +23,7 @@ use crate::state::mailbox::{Chore, Sweep};
 use crate::state::text::quantity;
 
 impl Mail<'_> {
-    /// Goes on with the sweeps of a mailbox.
+    /// Runs the next batch of the sweeps of a mailbox.
     pub(super) fn sweep(&mut self, at: &Path) {
         let mut left = swept_at_once();
         while left > 0 && !self.is_step_over() {
@@ -49,7 +50,7 @@ impl Mail<'_> {
         }
     }
 
-    /// A closed mailbox is open again: what is left in it stays.
+    /// Ends the sweeps that closing the mailbox began, because it is reopened. The remaining messages stay.
     pub(super) fn end_closing(&mut self, at: &Path) {
         if self.mailbox(at).closed == Some(Leftover::Purge) {
             self.end_sweep(at, Chore::PurgeWaiting);
@@ -60,14 +61,14 @@ impl Mail<'_> {
         self.end_sweep(at, Chore::PurgeDead);
     }
 
-    /// Ends a sweep where it is, if there is one.
+    /// Ends this sweep early if it is running, and reports what it has done so far.
     pub(super) fn end_sweep(&mut self, at: &Path, chore: Chore) {
         if let Some(sweep) = self.mailbox(at).sweeps.remove(&chore) {
             self.swept_all(at, chore, sweep.count);
         }
     }
 
-    /// Whether something was done to the message.
+    /// Applies the operation of a sweep to one message. Returns whether the message counts in the sweep's event.
     fn swept(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
         match chore {
@@ -98,7 +99,7 @@ impl Mail<'_> {
                 let charged = message.charged();
                 if !mailbox.spec.max_attempts.are_spent(charged) {
                     let until = if let State::Delayed(until) = message.state { Some(until) } else { None };
-                    // Where it is closed, all that waits has its own sweep.
+                    // In a closed mailbox, another sweep handles all waiting messages.
                     if mailbox.closed.is_none() {
                         self.requeue(at, number, until.filter(|until| *until > now));
                     }
@@ -155,7 +156,8 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// A sweep over all that is there begins, or begins again.
+    /// Begins a sweep over all current messages. If this sweep is already running, it starts again from the first
+    /// message.
     pub(super) fn begin_sweep(&mut self, chore: Chore) {
         let upto = self.named;
         let sweep = self.sweeps.entry(chore).or_default();
@@ -181,5 +183,5 @@ impl Mailbox {
     }
 }
 
-/// Why a message dies with its mailbox.
+/// The reason that a dead letter stores if its mailbox was closed.
 pub(super) const CLOSED: &str = "its mailbox was taken out of its tree";

@@ -1,4 +1,4 @@
-//! What a mailbox does at the end of each command and when its timer fires.
+//! The periodic work of a mailbox, which runs at the end of each command that changed it and when its timer fires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::versions::RULES_8;
 
-/// What is kept for a time is forgotten in strokes of at least this, so that time alone makes few log entries.
+/// Old ids and replies are dropped in batches at least this far apart, so that their timers cause few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
-/// Ids that one stroke forgets. More are known for a stroke longer, which does no harm.
+/// The most ids that one batch drops. The others stay known until the next batch, which does no harm.
 const FORGOTTEN_AT_ONCE: usize = 20_000;
 
 impl Mail<'_> {
-    /// Delivers from every mailbox that changed, and notes when each is due next.
+    /// Delivers the messages of every mailbox on the agenda, and sets its timer.
     pub fn deliver_changed(&mut self) {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
                 if self.cluster.follows(RULES_8) {
-                    self.end_search_if_over(&path); // The last suspect may just have been delivered.
+                    // The last suspect may just have been delivered.
+                    self.end_search_if_over(&path);
                 }
                 self.flush_deaths(&path);
                 self.sum_up(&path);
@@ -34,7 +35,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Keeps the sums of what all mailboxes weigh, and the timetable: no command walks through them for it.
+    /// Updates the cluster's byte totals and its timetable for this mailbox, so that no command has to scan all
+    /// mailboxes.
     fn sum_up(&mut self, path: &Path) {
         let Cluster { head, mail, timetable, .. } = &mut *self.cluster;
         let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else { return };
@@ -47,7 +49,8 @@ impl Mail<'_> {
         timetable.follow(path, mailbox);
     }
 
-    /// What is due of a mailbox: retry delays that are over, and what was kept for a time.
+    /// Handles the timer of a mailbox. It ends pauses and retry delays, drops old ids and replies, and continues
+    /// sweeps.
     pub fn mail_due(&mut self, path: &Path) {
         let now = self.now();
         if !self.cluster.mail.contains_key(path) {
@@ -64,7 +67,8 @@ impl Mail<'_> {
         let forgotten = before - remembered(mailbox);
         self.sweep(path);
         *self.work += CHILD + forgotten;
-        // What failed together is due together: no entry of the log takes long for it. Nothing is delivered before all is swept.
+        // Messages that failed together are due together, so limit how many one log entry requeues. During a sweep none
+        // are requeued, because nothing is delivered anyway.
         let most = if self.mailbox(path).sweeps.is_empty() { SWEPT_AT_ONCE } else { 0 };
         for _ in 0..most {
             let first = self.mailbox(path).queues.delayed.get_min().copied();
@@ -75,7 +79,7 @@ impl Mail<'_> {
         self.mail_changed(path);
     }
 
-    /// Notes when something of a mailbox is due next; forgets one that is closed and empty.
+    /// Sets the timer of a mailbox, or removes the mailbox if it is closed and empty.
     fn reschedule(&mut self, path: &Path, is_unfinished: bool) {
         let now = self.now();
         let mailbox = self.mailbox(path);
@@ -91,30 +95,33 @@ impl Mail<'_> {
             }
         }
         if is_over && let Some(mailbox) = self.cluster.mail.remove(path) {
-            self.cluster.head.mail_bytes -= mailbox.summed; // Replies may be left.
+            // The mailbox may still hold replies, whose bytes are in the total.
+            self.cluster.head.mail_bytes -= mailbox.summed;
             self.cluster.head.id_bytes -= mailbox.ids_summed;
         }
     }
 }
 
 impl Mailbox {
-    /// Whether it is closed and nothing is left in it.
+    /// Whether the mailbox can be removed, because it is closed and empty and has no sweep.
     pub(super) fn is_over(&self) -> bool {
         self.closed.is_some() && self.is_empty() && self.sweeps.is_empty()
     }
 
-    /// When something of it is due. `is_unfinished` says that messages are left to deliver.
+    /// The time at which the mailbox's timer must fire next. `is_unfinished` is set if messages are left to deliver or
+    /// expire.
     fn due(&self, now: Duration, is_unfinished: bool) -> Option<Duration> {
         let soon = now + NEXT_STEP;
-        // Entries may come faster than that: what is set already stays, or it would never be due.
+        // Keep an earlier timer. Otherwise frequent log entries would postpone it again and again, and it would never
+        // fire.
         let soon = self.wake.filter(|wake| *wake > now).map_or(soon, |wake| wake.min(soon));
         let sweep = (is_unfinished || !self.sweeps.is_empty()).then_some(soon);
-        // Those that are due already were too many for one entry.
+        // Retries that are already due did not fit into this log entry, so they follow in the next step.
         let retry = self.queues.delayed.get_min().map(|(until, _)| if *until > now { *until } else { soon });
         let id = self.ended_ids.get_min().map(|((at, _), _)| *at + IDS_KNOWN_FOR);
         let reply = self.replies.get_min().map(|((at, _), _)| *at + REPLIES_KEPT_FOR);
         let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
-        // One that is set already is not moved by what comes after it.
+        // Keep an earlier timer here too, so that later commands do not postpone the cleanup.
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });

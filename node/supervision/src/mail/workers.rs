@@ -1,4 +1,5 @@
-//! The workers of a mailbox: they become ready, stop and go, and each may hold a number of messages.
+//! Tracks the workers of a mailbox as they become ready, stop and are removed, and limits how many messages each may
+//! hold.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::state::cluster::Run;
 use crate::state::event_facts::Recovery;
 
 impl Mail<'_> {
-    /// A worker is ready for messages. Its node reports this again to lower or restore the prefetch.
+    /// Records that a worker is ready for messages. Its node reports this again to lower or restore the prefetch.
     pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
         let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
         let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
@@ -41,7 +42,7 @@ impl Mail<'_> {
         known.is_some_and(|known| known.incarnation == run.incarnation && known.succeeded)
     }
 
-    /// A worker gets nothing more: it is being stopped, or its node goes.
+    /// Stops the deliveries to a worker, because it is being stopped or its node is shutting down.
     pub fn worker_stops(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.mailbox(&at).worker(worker, |worker| {
@@ -52,7 +53,8 @@ impl Mail<'_> {
         self.mail_changed(&at);
     }
 
-    /// A new version replaces a worker, or an operator stops it. Its earlier failures say nothing about its next run.
+    /// Forgets the failures of a worker that a new version replaces or an operator stops. They say nothing about its
+    /// next run.
     pub fn worker_replaced(&mut self, worker: &Path) {
         if self.is_legacy() {
             return self.legacy_worker_replaced(worker);
@@ -63,7 +65,7 @@ impl Mail<'_> {
         self.mail_changed(&at);
     }
 
-    /// A worker is forgotten.
+    /// Removes a worker from its mailbox.
     pub fn worker_gone(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.worker_replaced(worker);
@@ -72,10 +74,10 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Changes a worker, and keeps the lists of workers up to date.
+    /// Modifies a worker, and updates the mailbox's indexes of workers. A missing worker is created.
     pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
         let limits = self.worker_limits();
-        // This runs three times for each message, so it must not copy a worker that only this state has.
+        // This runs three times for each message, so it must copy the worker only if a clone of the state shares it.
         let worker = Arc::make_mut(match self.workers.get_mut(path) {
             Some(worker) => worker,
             None => self.workers.entry(path.clone()).or_default(),
@@ -108,7 +110,7 @@ impl Mailbox {
         result
     }
 
-    /// Forgets a worker that is gone.
+    /// Removes a worker from this mailbox and its indexes.
     pub(super) fn forget_worker(&mut self, path: &Path) {
         let was_trusting = self.streaks.is_empty();
         if let Some(worker) = self.workers.remove(path) {
@@ -120,17 +122,17 @@ impl Mailbox {
         self.recount_if_changed(was_trusting);
     }
 
-    /// Whether a worker can take a message more.
+    /// Whether a worker can take one more message.
     pub(super) fn is_free(&self, worker: &Worker) -> bool {
         self.worker_limits().is_free(worker)
     }
 
-    /// Most messages that a worker may hold now.
+    /// The most messages that a worker may hold now, including those that its node buffers.
     pub(super) fn credit(&self, worker: &Worker) -> u32 {
         self.worker_limits().credit(worker)
     }
 
-    /// Most messages that a worker which says what it starts may have been given.
+    /// The prefetch of a run: the smaller of its own limit and the mailbox's, and at least 1.
     pub(super) fn allowance(&self, run: &WorkerRun) -> u32 {
         self.worker_limits().allowance(run)
     }
@@ -139,14 +141,14 @@ impl Mailbox {
         WorkerLimits { prefetch: self.spec.prefetch, is_trusting: self.streaks.is_empty() }
     }
 
-    /// Makes the list of free workers anew, after what they may hold has changed.
+    /// Rebuilds the list of free workers. Call this after their limits have changed.
     pub fn recount_free(&mut self) {
         let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
         self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
     }
 }
 
-/// The facts of a mailbox that decide how many messages its workers get.
+/// The properties of a mailbox that decide how many messages its workers get.
 #[derive(Clone, Copy)]
 struct WorkerLimits {
     prefetch: u32,
@@ -166,7 +168,8 @@ impl WorkerLimits {
             Some(_) if worker.is_paused() => 0,
             Some(_) if worker.is_sick() => 1,
             Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(worker, run),
-            Some(_) => 1, // Getting it is starting it.
+            // This worker does not report starts, so a message counts as started on delivery.
+            Some(_) => 1,
         }
     }
 
@@ -174,7 +177,8 @@ impl WorkerLimits {
         run.readiness.prefetch.min(self.prefetch).max(1)
     }
 
-    /// How many messages its node may buffer beyond that. A worker that may be getting sick has no buffer.
+    /// The number of messages that the node may buffer beyond the prefetch. A worker that may be getting sick has no
+    /// buffer.
     fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
         if self.is_trusting && worker.setbacks.is_none() { run.pace.ahead } else { 0 }
     }

@@ -1,4 +1,4 @@
-//! Which message goes to which worker next, and in which queue a message waits.
+//! Before version 7: chooses the next message and its worker, and the queue in which a message waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::mail::choice::{Choice, Company, another, has_enough, is_stuck};
 use crate::mail::{FailureRecord, Mailbox, Message, Queues, State, Worker};
 use crate::probes::count_visit;
 
-/// `elsewhere`: nodes on which another mailbox tries a message alone.
+/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox runs a trial.
 pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
     let mut closed = Closed { nodes: mailbox.risky.values().collect(), worker: None };
     match trial(mailbox, &closed, elsewhere, now) {
@@ -28,11 +28,11 @@ pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>,
     probe_failing(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
 }
 
-/// A message for a failing worker whose pause is over.
+/// Chooses a message for a worker that is sick from reported failures, once its pause is over.
 fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     mailbox.failing.iter().find_map(|path| {
         let worker = &mailbox.workers[path];
-        // A worker with an unexplained crash gets no accused message here.
+        // A worker with an undecided crash gets only an untried message here.
         let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
         let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
         let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
@@ -40,11 +40,11 @@ fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     })
 }
 
-/// Who gets nothing for now.
+/// The nodes and the worker that get no messages for now.
 struct Closed<'m> {
-    /// Nodes on which a message is tried alone, or is to be once they are empty.
+    /// The nodes that run a trial, or must become empty for one.
     nodes: BTreeSet<&'m NodeName>,
-    /// A worker that is to hold nothing before it gets a suspect.
+    /// A worker that must become empty before it gets a suspect.
     worker: Option<Path>,
 }
 
@@ -54,8 +54,8 @@ impl Closed<'_> {
     }
 }
 
-/// Workers that can take one message more, those that hold least first. One that is taken for sick is among them only where nothing is
-/// left that was never accused, and nobody is well: then whatever there is may show that it is well again.
+/// The workers that can take one more message, ordered by the number of messages that they hold. A sick worker is
+/// included only if no untried message waits and no worker is healthy. Then any message may show that it has recovered.
 fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let is_last_resort = mailbox.queues.fresh.is_empty() && mailbox.well == 0;
     let is_able = move |path: &&Path| {
@@ -67,8 +67,11 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
     mailbox.free.iter().map(|(_, path)| path).inspect(|_| count_visit()).filter(is_able)
 }
 
-/// Those that may get a message that was accused: a worker with a streak gets none while another is well, for what it dies of then
-/// would say little of either. And none is delivered ahead: so few of them are held by one worker that each may have been started.
+/// The workers that may get a message that has failed or is suspected of a crash.
+///
+/// A worker that has crashed since its last success is left out while another worker is healthy, because a further
+/// crash would not show whether the worker or the message is at fault. Such a message also never goes into a node's
+/// buffer, so the worker may have started each one that it holds.
 fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let no_other = mailbox.well == 0;
     let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));
@@ -76,15 +79,16 @@ fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Durat
     able(mailbox, closed, now).filter(is_able)
 }
 
-/// What is to become of a message that is accused of losses.
+/// The next step for a message that is suspected of node losses.
 enum Trial<'m> {
     Now(Choice),
-    /// This node gets nothing until it is empty.
+    /// This node gets no messages until it is empty. Then the trial can run there.
     OnceEmpty(&'m NodeName),
 }
 
-/// A message that is accused of as many losses as are allowed, for a node on which this mailbox has nothing else. One at a time
-/// while others wait, so that these flow on the other nodes; once there are none, one on each node.
+/// Chooses a node for the trial of a message that is suspected of node losses. The node must hold no other message of
+/// this mailbox. While other messages wait, only one trial runs at a time, so that the other nodes can handle them.
+/// Otherwise each node may run one.
 fn trial<'m>(
     mailbox: &'m Mailbox,
     closed: &Closed<'_>,
@@ -117,7 +121,7 @@ fn trial<'m>(
     Some(Trial::Now(Choice::one(number, worker, Company::NoneOnNode)))
 }
 
-/// A never-accused message from the far end of the queue, for a worker that is taken for sick.
+/// Chooses the newest untried message for an idle worker that is sick from crashes.
 fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     if mailbox.streaks.is_empty() {
         return None;
@@ -132,7 +136,7 @@ fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     Some(Choice::one(number, worker, Company::Any))
 }
 
-/// A suspect for a worker that holds nothing; else the worker that is to be left alone until it holds nothing.
+/// Chooses an idle worker for the first suspect. If none is idle, returns the worker that must become empty instead.
 fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choice>, Option<Path>) {
     let Some(number) = mailbox.queues.suspects.first() else { return (None, None) };
     let mut candidates = able_for_accused(mailbox, closed, now);
@@ -146,11 +150,11 @@ fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choic
     (Some(Choice::one(number, worker, company)), None)
 }
 
-/// In the order in which they were sent, but for those that cannot be placed now: nothing waits behind them.
+/// Chooses the oldest message. If no worker may take that one now, newer messages overtake it.
 fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice> {
     let first = able(mailbox, closed, now).next()?;
     let fresh = mailbox.queues.fresh.first();
-    // A worker that crashed on something tells more by a message that is accused of nothing.
+    // If the worker has crashed since its last success, an untried message shows better whether the worker is at fault.
     let in_doubt = mailbox.streaks.contains(first);
     let is_next = |again: &u64| fresh.is_none_or(|fresh| *again < fresh && !in_doubt);
     if let Some(number) = mailbox.queues.again.first().filter(is_next) {
@@ -166,8 +170,8 @@ fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice
 }
 
 impl Mailbox {
-    /// Where a message that nobody holds is to stand; `after` is the end of its retry delay.
-    /// From `trial_at` node losses on, it is tried alone on a node.
+    /// The queue for a message that no worker holds. `after` is the end of its retry delay. A message with at least
+    /// `trial_at` node losses is tried alone on a node.
     pub(in crate::mail) fn legacy_place_of(
         &self,
         number: u64,
@@ -188,7 +192,8 @@ impl Mailbox {
         }
     }
 
-    /// Attempts that count toward the limit of a message. What it did to a worker that is taken for sick does not, as long as that is.
+    /// The number of attempts that count towards a message's `max_attempts`. Undecided crashes count too, except those
+    /// of a worker that is currently sick.
     pub(super) fn counted(&self, number: u64, failure_record: &FailureRecord) -> u32 {
         if failure_record.undecided == 0 {
             return failure_record.charged;
@@ -197,7 +202,8 @@ impl Mailbox {
         failure_record.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
     }
 
-    /// The workers that crashed on a message since they last succeeded, and how often without anybody who paid.
+    /// The workers that have crashed on a message since their last success, each with the number of its undecided
+    /// crashes.
     pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
         let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
         workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))

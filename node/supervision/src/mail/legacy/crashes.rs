@@ -1,18 +1,23 @@
-//! Who is to blame when a worker ends: a message that it had started, one of several, or the worker itself.
+//! Before version 7: decides whether a worker's crash is charged to a message or to the worker's restart budget.
+//!
+//! A *strike* records that a worker crashed on one message. The charge for it is decided later. A worker's strikes
+//! since its last success are its *streak*.
 //!
 //! ```text
-//!   started  one      ──► a strike of its worker: nobody has paid yet
-//!            several  ──► each is delivered alone; none dies alone ──► the worker's budget pays
-//!            none     ──► the worker's budget pays
+//!   The worker had started
+//!     one message ──► a strike; nothing is charged yet
+//!     several     ──► each is retried alone; if none crashes a worker, the budget is charged
+//!     none        ──► the budget is charged
 //!
-//!   strikes  their worker succeeds                      ──► the messages pay, and at once when they do it again
-//!            another worker handles the message         ──► the budget of the worker that crashed pays
-//!            a message had all its attempts, and        ──► it pays, and is set aside
-//!            nothing new is left to try workers with
-//!            suspect_after different messages           ──► the worker is taken for sick: its budget pays for what follows, and
-//!                                                           what was set aside for its strikes is back
-//!            the worker is replaced, or succeeds after  ──► nobody pays
-//!            it was taken for sick
+//!   After a strike
+//!     the worker succeeds                     ──► the message is charged, and at once for later crashes
+//!     another worker handles the message      ──► the budget of the worker that crashed is charged
+//!     the message has no attempt left, and    ──► the message is charged, and becomes a dead letter
+//!     no untried message waits
+//!     strikes on `suspect_after` messages     ──► the worker is sick; its budget is charged for further
+//!                                                 crashes, and the dead letters from its strikes return
+//!     the worker is replaced, or succeeds     ──► nothing is charged
+//!     after it was sick
 //! ```
 
 use std::collections::BTreeSet;
@@ -30,20 +35,22 @@ use crate::mail::{
 use crate::state::agenda::{DeferredCharge, FollowUp};
 use crate::state::cluster::{Run, StopReason};
 
-/// What a trial of a suspect says.
+/// The result of running a suspect alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// It did no harm alone.
+    /// The worker survived the message.
     Innocent,
-    /// It killed a worker alone.
+    /// The message crashed the worker.
     Guilty,
-    /// It cannot be tried any more.
+    /// The message can no longer be tested, for example because it was purged.
     Unknown,
 }
 
 impl Mail<'_> {
-    /// A worker's run is over: what it held goes back, and what it had started is accused where nobody asked for the ending and no rule
-    /// of `on_exit` says what follows from it. Who pays for the ending where it is not the worker.
+    /// Returns the messages of a worker's ended run to the mailbox. The started ones are suspected of the crash, unless
+    /// the run was being stopped or an `on_exit` rule matches (`is_ruled`).
+    ///
+    /// Returns the text for the worker's history if messages are blamed, and `None` if they are not.
     pub(in crate::mail) fn legacy_worker_over(
         &mut self,
         worker: &Path,
@@ -87,7 +94,8 @@ impl Mail<'_> {
         }
     }
 
-    /// A worker ended while it worked on one message.
+    /// Handles a run that ended while it worked on one message. Returns the text for its history, unless the worker is
+    /// blamed.
     fn blame(&mut self, at: &Path, number: u64, held: &Delivery, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
         let worker = &held.worker;
         self.absolve(at, number, Finding::Guilty);
@@ -121,7 +129,8 @@ impl Mail<'_> {
         Some(payer_text(at, &id, if self.has_rules_4() { payer } else { Payer::Message }))
     }
 
-    /// A worker that crashes on one message after the other is taken for sick, and what it crashed on goes free for now.
+    /// Marks a worker as sick if it has crashed on `suspect_after` different messages in a row. Those messages are then
+    /// retried.
     fn suspect(&mut self, at: &Path, worker: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at) else { return };
         let Some(known) = mailbox.workers.get(worker) else { return };
@@ -141,12 +150,14 @@ impl Mail<'_> {
         self.event(EventKind::WorkerSick, worker, text);
     }
 
-    /// What a worker crashed on before it was taken for sick goes on as if it had not. Whether it was a dead letter for that.
+    /// Lets a message be retried, because the worker that crashed on it has turned out to be sick. Returns whether the
+    /// message was a dead letter and has been revived.
     fn goes_free(&mut self, at: &Path, strike: Strike) -> bool {
         let Strike { message: number, life, crashes: _ } = strike;
         let mailbox = self.mailbox(at);
         if mailbox.closed.is_some() {
-            return false; // Swept with all that is left over.
+            // The sweep of the closed mailbox handles this message.
+            return false;
         }
         let waits = |message: &Message| message.life() == life && message.state == State::Undecided;
         if mailbox.messages.get(number).is_some_and(waits) {
@@ -157,7 +168,8 @@ impl Mail<'_> {
             && mailbox.revive_innocent(number)
     }
 
-    /// A worker ended while it worked on several messages: each is delivered alone.
+    /// Handles a run that ended while it worked on several messages. Each of them becomes a suspect, and is retried
+    /// alone.
     fn accuse_several(
         &mut self,
         at: &Path,
@@ -188,7 +200,8 @@ impl Mail<'_> {
         format!("nobody yet: it worked on {count} messages of {at}, and each is handed out alone to see which did it")
     }
 
-    /// A suspect was alone with a worker, or cannot be any more.
+    /// Records the finding for a suspect. After the last suspect of a crash, the worker's budget is charged if all were
+    /// innocent.
     pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
         let mailbox = self.mailbox(at);
         let name = mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.accusation);
@@ -220,8 +233,8 @@ impl Mail<'_> {
         }
     }
 
-    /// A worker succeeded: it is well, so the messages that it crashed on pay. Where there were so many that it was taken for sick it
-    /// was hardly they: these go free this time, and pay at once when they do it again.
+    /// Ends the streak of a worker that has succeeded, and charges its crashes to the messages. If the worker was sick,
+    /// the messages were probably not at fault and are not charged. Either way, their next crash is charged at once.
     pub(super) fn worker_is_well(&mut self, at: &Path, worker: &Path) {
         let (streak, was_sick) = self.end_streak(at, worker);
         for strike in streak {
@@ -245,8 +258,8 @@ impl Mail<'_> {
         }
     }
 
-    /// What crashed a worker that is well is what crashed others, too: it pays for these, and they are in no doubt for it. What is taken
-    /// for sick says nothing of it.
+    /// Removes the strikes for this message from all workers that are not sick, and returns them as charges to the
+    /// message. The message has crashed a healthy worker, so it is blamed for these crashes too.
     fn take_strikes(&mut self, at: &Path, number: u64, life: u32) -> Vec<(Path, u32, Payer)> {
         let mailbox = self.mailbox(at);
         let others = mailbox.crashes_on(number, life).filter(|(_, worker, _)| !worker.sick);
@@ -257,7 +270,8 @@ impl Mail<'_> {
         others
     }
 
-    /// A worker is replaced by another version, or is gone, and has succeeded with nothing since it crashed: nobody will ever know.
+    /// Drops the failures and strikes of a worker that is replaced or removed. Their cause stays unknown, so nothing is
+    /// charged.
     pub(in crate::mail) fn legacy_worker_replaced(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.mail_changed(&at);
@@ -271,27 +285,31 @@ impl Mail<'_> {
         self.mailbox(at).worker(worker, |worker| (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick)))
     }
 
-    /// Says who pays for the crashes of workers on a message.
+    /// Applies the decided charges for the crashes on one message, and requeues the message if it waits.
     fn decide(&mut self, at: &Path, strike: Strike, crashes: &[(Path, u32, Payer)]) {
         let Strike { message: number, life, crashes: _ } = strike;
         let mailbox = self.mailbox(at);
         if mailbox.messages.get(number).is_none_or(|message| message.life() != life) {
             mailbox.counters.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
-            return; // It was done, set aside, redriven or purged meanwhile.
+            // The message has since been handled, redriven, purged or made a dead letter.
+            return;
         }
         for (worker, crashes, payer) in crashes {
             self.assign_crashes(at, number, worker, *crashes, *payer);
         }
         let mailbox = self.mailbox(at);
         match mailbox.messages.get(number).map(|message| message.state) {
-            None | Some(State::Held(_)) => {}         // Looked at when it comes back.
-            Some(_) if mailbox.closed.is_some() => {} // Swept with all that is left over.
+            // A message in flight is checked when its worker returns it.
+            None | Some(State::Held(_)) => {}
+            // The sweep of the closed mailbox handles this message.
+            Some(_) if mailbox.closed.is_some() => {}
             Some(State::Delayed(until)) => self.put_back_until(at, number, Some(until)),
             Some(_) => self.put_back(at, number, false),
         }
     }
 
-    /// Books crashes of a worker on a message in the evidence, in the ledger and in the worker's history.
+    /// Records the charge for a worker's crashes on a message in the failure record, the counters and the worker's
+    /// history.
     fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
         let mailbox = self.mailbox(at);
         mailbox.failure_record(number, |failure_record| failure_record.decide(worker, crashes, payer));
@@ -310,7 +328,7 @@ impl Mail<'_> {
         }));
     }
 
-    /// A message is about to leave the queue, so each undecided crash on it gets its payer.
+    /// Decides the charge for each undecided crash on a message that is about to leave the queue.
     pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
         let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
@@ -329,8 +347,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Messages that had all their attempts pay for them once nothing new is left to try the workers with that they crashed, and
-    /// nothing that these hold will tell. The strikes stay: a worker that goes on like that is taken for sick.
+    /// Charges the undecided crashes of messages that have used up their attempts, once no further evidence can arrive.
+    /// That is so if no untried message waits, and each worker that crashed on them is idle or sick. The strikes stay,
+    /// so a worker that keeps crashing still becomes sick.
     pub(in crate::mail) fn judge(&mut self, at: &Path) {
         let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
         let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
@@ -366,7 +385,8 @@ impl Mailbox {
         is_back
     }
 
-    /// The first streak, and the end of the last one, change what all workers may hold.
+    /// Rebuilds the list of free workers if the first streak has begun or the last one has ended. Nodes buffer messages
+    /// only while no worker has a streak.
     pub(in crate::mail) fn recount_if_changed(&mut self, was_trusting: bool) {
         if self.streaks.is_empty() != was_trusting {
             self.recount_free();
@@ -375,7 +395,8 @@ impl Mailbox {
 }
 
 impl FailureRecord {
-    /// Says who pays for what it did to a worker. Its evidence may not be kept any more; it counts all the same.
+    /// Sets the payer of this message's undecided crashes on `worker`. They count even if their attempts are no longer
+    /// stored.
     fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
         self.undecided -= crashes;
         self.charged += if payer == Payer::Message { crashes } else { 0 };
@@ -395,14 +416,14 @@ impl Worker {
         }
     }
 
-    /// It is said who pays for its crashes on a message. That it crashed on it still counts.
+    /// Marks this worker's crashes on a message as decided. The strike stays, and still counts towards `suspect_after`.
     fn is_decided(&mut self, message: u64, life: u32) {
         let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
         self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
     }
 }
 
-/// The payer of a crash on one message, for the worker's history.
+/// The text for the worker's history that says what is charged for a crash on one message.
 fn payer_text(at: &Path, id: &str, payer: Payer) -> String {
     match payer {
         Payer::Message => format!("nobody: message {id} of {at}, which it worked on, pays"),

@@ -1,4 +1,5 @@
-//! A worker reports `failed`. The message pays, but a worker that fails on everything makes no dead letters.
+//! Before version 7: handles the result `failed`. The message is charged, but a sick worker never uses up its last
+//! attempt.
 //!
 //! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
 //! between them, until one succeeds.
@@ -25,21 +26,23 @@ impl Mail<'_> {
         let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
         if is_sick {
-            // The node survived the message. Further trials would come first each time and block all other messages.
+            // The node has survived the message, so it needs no more trials. Those would go first and block all other
+            // messages.
             mailbox.failure_record(number, |failure_record| failure_record.node_losses = 0);
         }
         let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
         self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
         if is_free {
-            self.mailbox(at).failure_record(number, |failure_record| failure_record.accused = true); // Other messages get their turn.
+            // Move the message to the queue of retries, so that other messages get their turn.
+            self.mailbox(at).failure_record(number, |failure_record| failure_record.accused = true);
         } else {
             self.charge_message(at, number);
         }
         self.put_back(at, number, true);
     }
 
-    /// Returns whether the worker is sick.
+    /// Records a failure of the worker, and pauses the worker if it is sick. Returns whether it is sick.
     fn count_failure(&mut self, delivery: &Delivery, error: &str) -> bool {
         let Delivery { mailbox: at, message: number, worker, .. } = delivery;
         let (now, mailbox) = (self.now(), self.mailbox(at));
@@ -73,7 +76,8 @@ impl Mail<'_> {
         is_sick
     }
 
-    /// The worker succeeded. If the same messages fail again, that says nothing about a worker.
+    /// Marks the messages on which a worker failed as bad, because the worker has now succeeded. Further failures of
+    /// these messages do not count towards any worker's sickness.
     pub(super) fn end_failures(&mut self, at: &Path, worker: &Path, failures: &Failures) {
         for number in &failures.messages {
             self.mailbox(at).failure_record(*number, |failure_record| failure_record.guilty = true);
@@ -107,7 +111,7 @@ impl Mailbox {
 }
 
 impl Worker {
-    /// Its failures, if they made it sick.
+    /// The worker's failures since its last success, if they have made it sick.
     pub fn failing(&self) -> Option<&Failures> {
         self.failures.as_deref().filter(|failures| failures.sick)
     }

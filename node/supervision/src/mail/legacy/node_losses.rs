@@ -1,8 +1,8 @@
-//! A node is lost while its workers hold messages.
+//! Before version 7: handles the loss of a node whose workers hold messages.
 //!
-//! The log does not say which messages a worker had started, so the loss counts for all that it may have reached.
-//! Before a message can reach `max_node_losses`, it is tried alone on a node. If that node is lost too, the message
-//! becomes a dead letter.
+//! The log does not say which messages a worker had started, so the loss counts for every message that the worker may
+//! have reached. Before a message can reach `max_node_losses`, it is tried alone on a node. If that node is lost too,
+//! the message becomes a dead letter.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::mail::node_losses::UNREPORTED;
 use crate::mail::{Delivery, Payer};
 
 impl Mail<'_> {
-    /// A session ended while its workers held messages.
+    /// Takes back the messages that the workers of a lost session held, and counts the node loss against them.
     pub(in crate::mail) fn legacy_mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
         let Some(session) = self.cluster.session_mut(node, session) else { return };
         let deliveries: Vec<(u64, Delivery)> = std::mem::take(&mut session.deliveries).into_iter().collect();

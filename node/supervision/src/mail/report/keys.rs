@@ -1,4 +1,4 @@
-//! What people see of keys and their state.
+//! Read-only reports about keys and their state.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -13,9 +13,6 @@ use crate::mail::sending::any_mailbox;
 use crate::state::cluster::Cluster;
 
 /// A page of the keys that have state or messages, in order.
-///
-/// # Errors
-/// There is no such mailbox.
 pub fn keys(
     cluster: &Cluster,
     of: &Path,
@@ -38,9 +35,6 @@ pub fn keys(
 }
 
 /// One key with its whole state. The list is empty if the key has neither state nor messages.
-///
-/// # Errors
-/// There is no such mailbox.
 pub fn key(cluster: &Cluster, of: &Path, key: &str) -> Result<(Vec<KeyRow>, KeySummary), Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     let is_known = mailbox.keys.states.contains_key(key) || mailbox.keys.lines.contains_key(key);
