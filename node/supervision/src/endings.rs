@@ -1,4 +1,4 @@
-//! What follows when a process ends: its cause, who pays, and whether it restarts.
+//! Handles the end of a run: finds its cause, charges a budget or a message, and decides whether the child restarts.
 
 pub mod causes;
 pub(crate) mod exits;

@@ -1,4 +1,4 @@
-//! On which node a child runs, and how it waits if no node has room.
+//! Chooses the node on which a child runs, and queues the child if no node has enough free slots.
 
 pub(crate) mod assignment;
 pub mod balance;

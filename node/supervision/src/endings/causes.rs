@@ -1,4 +1,4 @@
-//! What an ending was: its class and the evidence for it. See `docs/design.md#endings-and-budgets`.
+//! Classifies the end of a run, and collects the evidence for its cause. See `docs/design.md#endings-and-budgets`.
 
 use pando_protocol::cause::{
     Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory, ReachedLimit,
@@ -13,7 +13,7 @@ use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::versions::RULES_4;
 
-/// Why a run is over.
+/// The cause of the end of a run.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
     let stopped = run.stopping.map(|reason| match reason {
         StopReason::Operator if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
@@ -37,7 +37,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
             };
             let code = if let ExitHow::Code(code) = exit.how { Some(code) } else { None };
             let signal = if let ExitHow::Signal(signal) = exit.how { Some(signal) } else { None };
-            // An unhealthy run only answered the stop signal, so no rule of `on_exit` may match.
+            // The exit status of an unhealthy run is only its reaction to the stop signal, so no `on_exit` rule may
+            // match it.
             if class == CauseClass::Unhealthy { (None, None, stderr) } else { (code, signal, stderr) }
         }
     };
@@ -45,7 +46,7 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
     Cause { path: path.clone(), class, message, code, signal, incarnation, node, stderr }
 }
 
-/// What the message adds about the probe, or about processes that outlived the main process.
+/// The addition to a cause's message about a failed probe, or about processes that outlived the main process.
 fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     let killed = || format!("; killed {} process{}", exit.left_behind, if exit.left_behind == 1 { "" } else { "es" });
     match exit.how {
@@ -60,20 +61,22 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     }
 }
 
-/// Whether an exit on a node that shuts down is the answer to a stop signal. A service manager such as systemd may
+/// Whether an exit on a node that shuts down is the reaction to a stop signal. A service manager such as systemd may
 /// signal all processes of a node at once. If a runner knows that this has happened, it reports any exit as a stop.
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
     let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
     let Some(process) = leaves.then(|| cluster.process(path)).flatten() else { return false };
     // Shells exit with 128 plus the number of the signal.
     let is_by = |signal: Signal| [ExitHow::Signal(signal), ExitHow::Code(128 | signal.0)].contains(&exit.how);
-    // A child that is not permanent may have finished its work, which must not be done twice.
+    // A clean exit counts as a stop only for a permanent child. Any other may have finished its work, which must not be
+    // done twice.
     let is_clean = matches!(exit.how, ExitHow::Code(code) if process.spec.normal_exit.contains(&code))
         && cluster.member(path).is_some_and(|member| member.restart == Restart::Permanent);
     is_clean || is_by(Signal::TERM) || is_by(process.spec.stop_signal)
 }
 
-/// The standard error of the last process of this child that ended on `node`, which its runner does not send twice.
+/// The stored standard error of the last process of this child that ended on `node`. A runner leaves the text out of
+/// its report if it is the same again.
 fn last_stderr(cluster: &Cluster, path: &Path, node: &NodeName) -> String {
     let Some(member) = cluster.member(path) else { return String::new() };
     let causes = member.history.iter().rev().filter_map(|entry| entry.cause.innermost());
@@ -81,7 +84,7 @@ fn last_stderr(cluster: &Cluster, path: &Path, node: &NodeName) -> String {
     ended_there.next().map(|cause| cause.stderr.clone()).unwrap_or_default()
 }
 
-/// Whether a runner reported an exit, with its standard error. The other endings have none and say nothing about it.
+/// Whether a cause comes from an exit that a runner reported. Only such a cause has a standard error.
 fn had_process(cause: &Cause) -> bool {
     match cause.class {
         CauseClass::NodeLost | CauseClass::Escalated | CauseClass::AutoShutdown => false,
@@ -94,14 +97,14 @@ fn had_process(cause: &Cause) -> bool {
     }
 }
 
-/// The last lines of a standard error, within the bounds of what is kept.
+/// The last lines of a standard error, cut to the limits of the stored text.
 fn evidence(text: &str) -> &str {
     let text = clipped(text, MAX_STDERR);
     let ends = text.trim_end_matches('\n').rmatch_indices('\n').map(|(at, _)| at + 1);
     ends.take(MAX_STDERR_LINES).nth(MAX_STDERR_LINES - 1).map_or(text, |from| &text[from..])
 }
 
-/// `stopped` is the reason if Pando asked the run to end.
+/// The class and the message for the end of a run. `stopped` is the reason if Pando asked the run to end.
 fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec) -> (CauseClass, String) {
     let exit = match over {
         RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
@@ -170,7 +173,8 @@ pub(crate) fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> 
     spec.on_exit.iter().find(|rule| applies(&rule.when)).map(|rule| rule.action)
 }
 
-/// The action of the matching `on_exit` rule, unless that rule only makes the ending normal.
+/// The action of the `on_exit` rule that matches a cause. It is `None` for `ignore`, which only makes the exit count as
+/// normal.
 pub(crate) fn action_for(cause: &Cause, spec: &ProcessSpec) -> Option<ExitAction> {
     let how = match (cause.code, cause.signal) {
         (Some(code), _) => ExitHow::Code(code),

@@ -1,4 +1,5 @@
-//! How an ending is classified, who pays for it, and what follows. See `docs/design.md#endings-and-budgets`.
+//! Decides who is charged for the end of a run, and whether the child restarts. See
+//! `docs/design.md#endings-and-budgets`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +33,16 @@ use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
 
-/// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
+/// The most failed starts and lost reapers in a row that no budget pays for. The next one is charged, so that no child
+/// restarts forever for free.
 pub const MAX_UNPAID: u32 = 3;
-/// Nodes that may refuse to start a child, each once a round, before its budget pays.
+/// The budget is charged once this many different nodes have failed to start a child since its last start.
 pub(super) const REFUSALS_BEFORE_CHARGE: usize = 2;
-/// Who pays for the end of a temporary child.
+/// The history's text for who is charged when a temporary child ends.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
 
 impl Transition<'_> {
-    /// A run is over: takes it off its node, records why, and decides what follows.
+    /// Handles the end of a run: takes it off its node, records the cause, and decides what happens to the child.
     pub fn run_over(&mut self, path: &Path, mut run: Run, over: RunEnd) {
         if matches!(&over, RunEnd::Exited { exit, .. } if is_service_stop(&self.cluster, path, &run, exit)) {
             run.stopping.get_or_insert(StopReason::Shutdown);
@@ -73,13 +75,14 @@ impl Transition<'_> {
         if spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained) {
             self.agenda.add(FollowUp::MatchNodes);
         }
-        // One ending, one payer: where a rule says what follows from it, no message pays.
+        // An exit is charged at most once. If an `on_exit` rule stops or escalates, no message is charged.
         let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
         *self.member(path).endings.entry(class).or_default() += 1;
         let cause = chain(cause);
         if self.mail().has_succeeded(path, &run) {
-            self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
+            // A worker that has completed a message restarts with the base delay again.
+            self.member(path).delays = 0;
         }
         let blame = self.mail().worker_over(path, &run, &over, &cause, is_ruled);
         let (kind, start_delay) = match over {
@@ -120,7 +123,8 @@ impl Transition<'_> {
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy => {
                 self.ended_by_itself(path, &run, cause, &spec);
             }
-            CauseClass::Escalated | CauseClass::AutoShutdown => {} // Of supervisors only.
+            // Only supervisors end with these classes.
+            CauseClass::Escalated | CauseClass::AutoShutdown => {}
         }
         self.count_free_restart(path, &run, class, charged);
         if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
@@ -129,7 +133,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Frees what the run took of its node.
+    /// Removes a run from its session, and frees its slots and its timer.
     pub(crate) fn take_off(&mut self, path: &Path, run: &Run) {
         if let Some(at) = run.lost_at() {
             self.cluster.records().timers.remove(&(at, path.clone()));
@@ -137,13 +141,14 @@ impl Transition<'_> {
         if let Some(session) = self.session(&run.node, run.session) {
             session.remove_run(path, run.slots);
             if session.silent && session.assigned.is_empty() {
-                self.node(&run.node).sessions.remove(&run.session); // It stood for this run alone.
+                // A silent session exists only for its runs, and this was the last.
+                self.node(&run.node).sessions.remove(&run.session);
             }
         }
         self.agenda.add(FollowUp::OfferFreeSlots);
     }
 
-    /// A run that was healthy long enough returns the delay to its base.
+    /// Resets the backoff of a child if its run was healthy for at least `reset_after`.
     fn reset_backoff_if_healthy(&mut self, path: &Path, exit: &Exit) {
         let member = self.member(path);
         let healthy = exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after);
@@ -154,9 +159,10 @@ impl Transition<'_> {
         }
     }
 
-    /// Why a child must stay down however it ended; `None` if its restart type decides.
+    /// The reason why a child must stay down however its run ended, as text for the history. It is `None` if the
+    /// restart type decides.
     pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<String> {
-        // A temporary child that ends by itself has come to its own end, whatever its group is about.
+        // A temporary child that exits by itself has finished, even while its group restarts.
         let own_end = is_temporary(&self.cluster, path) && run.stopping.is_none();
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
         let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(&self.cluster, path));
@@ -198,11 +204,12 @@ impl Transition<'_> {
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
         let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
         let member = self.member(path);
-        // A temporary child of a template does not run a second time with its supervisor.
+        // A spawned temporary child is forgotten, so that it does not run a second time when its supervisor restarts.
         if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
-        self.delay_group(path, owed(&self.cluster, run).max(start_delay)); // Before its group can go on.
+        // The group must get this delay before the changes below let its restart continue.
+        self.delay_group(path, owed(&self.cluster, run).max(start_delay));
         if is_taken_down(&self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
         } else if is_taken_down(&self.cluster, path) {
@@ -234,7 +241,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Starts a child again whose ending nobody pays for: alone, or with the group that it belongs to.
+    /// Restarts a child without charging a budget. If the child belongs to a group, the group restarts.
     fn start_again_as_member(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
         match path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             Some(group) => {
@@ -254,10 +261,10 @@ impl Transition<'_> {
         self.wait_for_node(path, after);
     }
 
-    /// A run that we asked to end has ended, and its child is still wanted.
+    /// Handles the end of a run that Pando asked to stop, if the child should still run.
     fn stopped(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, start_delay: Duration) {
         match run.stopping {
-            // One that has never run has nothing behind it that must not be done again.
+            // A temporary child that has started must not run again. If it never started, it may still start elsewhere.
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect)
                 if is_temporary(&self.cluster, path) && has_begun(run) =>
             {
@@ -266,14 +273,16 @@ impl Transition<'_> {
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
                 let owed = owed(&self.cluster, run).max(start_delay);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
-                // The drain would stop a temporary child again as soon as it went back, over and over.
+                // A temporary child must not return to the drained node, because the drain would stop it again, over
+                // and over.
                 if self.cluster.follows(RULES_5)
                     && is_temporary(&self.cluster, path)
                     && has_drained_reservation(&self.cluster, path)
                 {
                     self.release_reservation(path);
                 }
-                // The temporary members that wait for it would take it back with them.
+                // The other temporary members of its group lose their reservations on drained nodes too, or they would
+                // draw this child back there.
                 if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
                     temporary_drained_reservations(&self.cluster, path)
                         .iter()
@@ -310,7 +319,8 @@ impl Transition<'_> {
         self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(start_delay));
     }
 
-    /// A temporary child ended with its node. Its work may be unfinished, so it does not trigger `auto_shutdown`.
+    /// Finishes a temporary child that was stopped or lost with its node. Its work may be incomplete, so it does not
+    /// trigger `auto_shutdown`.
     fn cut_short(&mut self, path: &Path, cause: &Arc<CauseChain>) {
         self.stay_finished(path, cause, NEVER_RESTARTED);
     }
@@ -332,7 +342,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The node pays until two nodes, or all that could take the child, refused it; then the budget.
+    /// Handles a failed start. The node gets a penalty, and another node is tried. The budget is charged only once two
+    /// nodes, or all that could take the child, have failed to start it.
     fn start_failed(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         self.note_refusal(path, run, &cause);
         let refused = &self.process(path).refused_by;
@@ -358,7 +369,7 @@ impl Transition<'_> {
         }
     }
 
-    /// A temporary child that never started is tried on another node, without its group.
+    /// Tries a temporary child whose start failed on another node, without restarting its group.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
         let another = fits_elsewhere_alone(self.view(), path);
         if enough || !another || is_taken_down(&self.cluster, path) {
@@ -398,7 +409,8 @@ impl Transition<'_> {
             }
             (Some(ExitAction::Escalate), _) if self.cluster.rollouts.is_unproven(path) => hold_down(self, path, &cause),
             (Some(ExitAction::Escalate), _) => {
-                self.reserve_on_drained_node(path, run); // Its supervisor may start it again.
+                // The supervisor may restart after the escalation, and start this child again.
+                self.reserve_on_drained_node(path, run);
                 self.escalate_at_once(path, cause);
             }
             (Some(ExitAction::Restart), _) | (_, Restart::Permanent) => self.pay_and_restart(path, run, cause),
@@ -431,7 +443,7 @@ impl Transition<'_> {
         self.escalate(&parent, Escalation { message: "a rule of on_exit".into(), cause, earlier });
     }
 
-    /// A child came to its own end.
+    /// Marks a child that ended by itself as finished. This may trigger the `auto_shutdown` of its supervisor.
     fn finish(&mut self, path: &Path, cause: &Arc<CauseChain>, payer: &str) {
         self.stay_finished(path, cause, payer);
         self.significant_ended(path);
@@ -470,7 +482,8 @@ impl Transition<'_> {
                 Err(escalation) => {
                     let payer = format!("budget of {parent}, which is spent");
                     self.note(path, &cause, true, payer, format!("escalated to {parent}"));
-                    self.reserve_on_drained_node(path, run); // Its supervisor may be started again, and it with it.
+                    // The supervisor may restart after the escalation, and start this child again.
+                    self.reserve_on_drained_node(path, run);
                     self.escalate(&parent, escalation);
                 }
             },
@@ -496,7 +509,8 @@ impl Transition<'_> {
         }
     }
 
-    /// After a crash, a child stays on its node if it still fits there.
+    /// Restarts a child after its backoff delay, once a budget has been charged. The child stays on its node if it
+    /// still fits there and the start did not fail.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
         if let Some(group) = path.parent().filter(|parent| is_group(&self.cluster, parent)) {
@@ -515,15 +529,16 @@ impl Transition<'_> {
     }
 }
 
-/// Where the charge for an ending went.
+/// The result of charging a child's own restart budget.
 pub(super) enum OwnCharge {
-    /// To the child's own account; who paid.
+    /// The child's own budget paid. The text describes the charge for the history.
     Paid(String),
-    /// To the supervisor's budget, with this cause. The text says so if the child's own budget is spent.
+    /// The supervisor's budget must pay, with this cause. The text is set if the child has its own budget, which is
+    /// spent.
     Passed(Arc<CauseChain>, Option<String>),
 }
 
-/// Who pays for a run that ends while its supervisor stops.
+/// The history's text for who is charged when a run ends while its supervisor stops.
 fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
     match cluster.members_above(path).find(|(_, above)| above.is_held() && above.operator.is_some()) {
         Some((above, held)) => format!("nobody: {} stopped {above}", held.operator_name()),
@@ -531,7 +546,8 @@ fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
     }
 }
 
-/// What the history says about a child that does not start again by itself. The outermost stop decides.
+/// The history's text for what happens next to a child that stays down for now. The outermost stopping supervisor
+/// decides.
 fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
     let stops = cluster.above(path).filter_map(|(at, above)| match &above.phase {
         SupervisorPhase::Stopping { then, .. } => Some((at.depth(), then)),
@@ -548,14 +564,14 @@ fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
     }
 }
 
-/// What is left of the delay of a run that had not started yet: going to another node does not shorten it.
+/// The remaining start delay of a run that had not started yet. Moving to another node does not shorten the delay.
 fn owed(cluster: &Cluster, run: &Run) -> Duration {
     let waited = cluster.head.now.saturating_sub(run.since);
     let waits = matches!(run.stage, Stage::Assigned);
     if waits { run.delay.saturating_sub(waited) } else { Duration::ZERO }
 }
 
-/// Whether a run that is over was ever started.
+/// Whether the start of a run has been reported.
 pub(super) fn has_begun(run: &Run) -> bool {
     !matches!(run.stage, Stage::Assigned)
 }

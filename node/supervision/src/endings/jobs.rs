@@ -1,4 +1,4 @@
-//! What follows when the run of a job ends. No restart budget pays for it, so it never stops its tree.
+//! Handles the end of a job's run. No restart budget is charged, so a failing job never stops its tree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +21,19 @@ use crate::tree::jobs::has_new_work;
 
 const PAYER: &str = "nobody: a job spends no restart budget";
 
-/// What is known of a run that is over, beside its cause.
+/// The facts about a job's ended run that its cause does not contain.
 #[derive(Clone, Copy)]
 pub(super) struct JobEnding {
-    /// It is missing if the run began before the child became this kind of job.
+    /// The scheduled time and the earlier failures of the run. It is `None` if the run began before the child became
+    /// this kind of job.
     occasion: Option<Occasion>,
-    /// How long it ran. It is `None` if it is certain that no process has started.
+    /// The duration of the run. It is `None` if it is certain that no process has started.
     ran: Option<Duration>,
 }
 
 impl Transition<'_> {
-    /// Looks at the run of a job before it is taken down. It is `None` if the child is no job.
+    /// Collects the facts about a job's run before the run is removed, and cancels its timeout. Returns `None` if the
+    /// child is not a job.
     pub(super) fn job_ending(&mut self, path: &Path, run: &Run, over: &RunEnd) -> Option<JobEnding> {
         let occasion = self.cluster.process(path).filter(|process| process.spec.job.is_some())?.occasion();
         self.cancel_timeout(path);
@@ -39,14 +41,14 @@ impl Transition<'_> {
             (RunEnd::Exited { exit, .. }, _) => Some(exit.ran),
             (RunEnd::NeverStarted, _) => None,
             _ if run.dependency_stage == DependencyStage::Waiting => None,
-            // The report of its start may have been lost with its node.
+            // The run may have started, because the report of its start may have been lost with its node.
             (_, Stage::Assigned) => Some(Duration::ZERO),
             (_, Stage::Started { at, .. } | Stage::Ready { at, .. }) => Some(self.now().saturating_sub(at)),
         };
         Some(JobEnding { occasion, ran })
     }
 
-    /// Records the result of a run, and decides what follows.
+    /// Records the result of a job's run, and decides whether the job runs again.
     pub(super) fn job_over(
         &mut self,
         path: &Path,
@@ -87,7 +89,8 @@ impl Transition<'_> {
             self.note_failure(path, occasion.time, message);
         }
         if let Some(why) = unwanted {
-            // A group restart may still be under way although the supervisor is no group any more. It would end the job for good.
+            // A group restart may still be under way although a new spec has changed the supervisor's strategy. That
+            // restart must not mark the job as finished unless it has succeeded.
             let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
             self.stay_down(path, run, cause, &why, start_delay);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
@@ -110,7 +113,7 @@ impl Transition<'_> {
         }
         if !has_succeeded && is_same_kind && occasion.failures < retries {
             let failures = occasion.failures + 1;
-            // A run that has timed out counts like a hung one, and not like a stop that somebody asked for.
+            // A run that has timed out counts as unhealthy, and not as a requested stop.
             let counted = if run.stopping == Some(StopReason::Timeout) { CauseClass::Unhealthy } else { *class };
             *self.member(path).free_restarts.entry(counted).or_default() += 1;
             self.job(path).occasion = Some(Occasion { failures, ..occasion });
@@ -127,8 +130,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Gives a job the spec that was applied during its run. Returns its retries, whether that spec asks for a run of
-    /// its own, and whether the job still has or lacks a schedule.
+    /// Gives a job the spec that was applied during its run. Returns the job's `retries`, whether the new spec calls
+    /// for a new run, and whether the old and new spec agree on having a schedule.
     fn adopt_new_spec(&mut self, path: &Path) -> (u32, bool, bool) {
         let old = self.process(path).spec.clone();
         let is_removed = self.member(path).removed;
@@ -142,7 +145,8 @@ impl Transition<'_> {
         (retries, has_new_work(&old, &new), old.cron().is_some() == new.cron().is_some())
     }
 
-    /// A program that could not be started has done nothing, so another node may try it without a retry.
+    /// Records a failed start, and returns whether another node may try the job. That costs no retry, because the
+    /// program has done nothing yet.
     fn has_another_node(&mut self, path: &Path, run: &Run, cause: &CauseChain) -> bool {
         self.note_refusal(path, run, cause);
         self.process(path).refused_by.len() < REFUSALS_BEFORE_CHARGE && fits_elsewhere_alone(self.view(), path)
@@ -171,7 +175,8 @@ impl JobEnding {
     }
 }
 
-/// Whether a run that is stopped for this reason has failed, so that `retries` applies. Otherwise somebody has called it off.
+/// Whether a run that is stopped for this reason has failed, so that `retries` applies. Otherwise the run counts as
+/// cancelled.
 fn is_failure(reason: StopReason) -> bool {
     matches!(
         reason,

@@ -1,4 +1,5 @@
-//! Before version 7 of the rules, the payer of a worker's crash could become known later, from the results of messages.
+//! Deferred charges of the rules before version 7. There, the results of later messages could decide whether a budget
+//! or a message was charged for a worker's crash.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ struct LateCharge {
 }
 
 impl Transition<'_> {
-    /// Writes the payers that became known into the histories, and charges the budgets among them.
+    /// Applies the deferred charges on the agenda. Each updates a worker's history, and charges a budget if no message
+    /// was to blame.
     pub fn apply_deferred_charges(&mut self) {
         for DeferredCharge { worker, pending, is_for_budget, text } in self.agenda.take_payers() {
             while let Some(member) = self.cluster.member(&worker)
@@ -46,7 +48,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Before version 4 of the rules, a late charge is a second entry in the history.
+    /// Charges a budget for an earlier crash, and adds a second history entry for it. Only rules before version 4 do
+    /// this.
     pub(super) fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
         let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
         let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
@@ -67,7 +70,8 @@ impl Transition<'_> {
         member.rate.count(now);
         let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
         let (paid, cause) = match self.charge_own(path, cause) {
-            // The worker runs again by now. Its budget stays full, so it fails if it crashes again soon.
+            // The worker has restarted by now, so it does not fail at once. Its budget stays spent, so it fails if it
+            // crashes again soon.
             OwnCharge::Passed(..) if let Some(full) = isolated => {
                 self.process(path).window = full;
                 (Ok("its own budget, which is spent".into()), cause.clone())

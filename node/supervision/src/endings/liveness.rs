@@ -1,7 +1,7 @@
 //! Decides when a run that fails its liveness check is stopped.
 //!
-//! A single child is stopped at once. The workers of a pool take turns, so that an overload or a broken dependency cannot
-//! take the whole pool down.
+//! A single child is stopped at once. The workers of a pool restart one at a time, so that an overload or a broken
+//! dependency cannot take the whole pool down. The worker that is restarting has the *turn*.
 
 use pando_protocol::ids::{ChildId, Path};
 
@@ -15,7 +15,7 @@ use crate::state::transition::Transition;
 use crate::tree::rollouts::note_passed_check;
 
 impl Transition<'_> {
-    /// Takes a runner's report about the liveness check of `run`.
+    /// Handles a runner's report about the liveness check of `run`.
     pub fn checked(&mut self, path: &Path, run: &Run, failure: Option<&str>) {
         if run.stopping.is_some() || run.is_stopped_as_unhealthy() || !matches!(run.stage, Stage::Ready { .. }) {
             return;
@@ -47,7 +47,7 @@ impl Transition<'_> {
         });
     }
 
-    /// Takes a runner's report about the repeated readiness check of `run`. A run that fails it keeps running.
+    /// Handles a runner's report about the repeated readiness check of `run`. A run that fails it keeps running.
     pub fn rechecked(&mut self, path: &Path, run: &Run, failure: Option<&str>) {
         let is_repeated =
             self.cluster.process(path).is_some_and(|process| process.spec.checks().ready.recheck.is_some());
@@ -64,7 +64,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Passes the turn on if it is free in the pool of the member that has changed.
+    /// Stops the next unhealthy worker in the pool of the `changed` member, unless the pool still waits for another
+    /// worker to recover.
     pub fn restart_next_unhealthy(&mut self, changed: &Path) {
         let Some(pool) = changed.index().map_or_else(|| Some(changed.clone()), |_| changed.parent()) else { return };
         while let Some(recovery) = self.cluster.supervisor(&pool).and_then(|pool| pool.recovery.as_ref())
@@ -84,8 +85,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Takes a run that has ended out of the queue of its pool. A worker that does not become ready loses its turn,
-    /// unless a common dependency is the likely cause.
+    /// Takes an ended run out of its pool's queue of unhealthy workers. If a restarted worker ends before it is ready,
+    /// the next worker may restart, unless a common dependency is the likely cause.
     pub(crate) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
             && let Some((pool, index)) = place_in_pool(&self.cluster, path)
@@ -118,8 +119,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether this worker has the turn while all others of its pool fail too. Its restarts must not spend the budget then,
-/// because an escalation would stop all workers at once.
+/// Whether this worker is being restarted as unhealthy while all other workers of its pool fail their liveness check
+/// too. Its restarts must not spend the budget then, because an escalation would stop all workers at once.
 pub(super) fn whole_pool_fails(cluster: &Cluster, worker: &Path) -> bool {
     let Some((pool, at)) = worker.parent().and_then(|at| Some((cluster.supervisor(&at)?, at))) else { return false };
     let may_serve = |other: Path| {
@@ -140,7 +141,7 @@ fn is_checked(cluster: &Cluster, path: &Path) -> bool {
     cluster.process(path).is_some_and(|process| process.spec.alive.is_some())
 }
 
-/// Whether a result of this worker's check will come without the help of an operator.
+/// Whether a result of this worker's liveness check can be expected without the help of an operator.
 fn will_report(cluster: &Cluster, worker: &Path) -> bool {
     is_checked(cluster, worker)
         && cluster.process(worker).is_some_and(|process| match &process.phase {

@@ -13,7 +13,8 @@ use crate::state::transition::Transition;
 use crate::versions::RULES_7;
 
 impl Transition<'_> {
-    /// Applies results of workers. Under older rules, a result can also decide who pays for an earlier crash.
+    /// Applies the results that workers report for their messages. Before rules version 7, a result can also decide who
+    /// is charged for an earlier crash.
     pub fn settled(&mut self, node: &NodeName, session: SessionId, results: Vec<Settlement>) {
         for result in results {
             let Some(delivery) = self.mail().take_delivery(node, session, &result) else { continue };
@@ -25,7 +26,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Restarts a worker after its shortest delay. If it is sick, its mailbox slows it down.
+    /// Restarts a worker without charging a budget. From rules version 7 on it always gets the base backoff delay,
+    /// because its mailbox slows down a worker that keeps failing.
     pub(super) fn restart_worker(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
         if !self.cluster.follows(RULES_7) {
             return self.restart_uncharged(path, run, cause, payer);
@@ -37,7 +39,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Counts the restart that follows an ending, unless a budget has paid for more than `charged` restarts by now.
+    /// Counts the restart after a run as free, unless a budget paid for it. `charged` is the child's number of charged
+    /// restarts before the run ended.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
         let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else { return };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));

@@ -1,12 +1,13 @@
-//! Runs with `on_disconnect = "continue"`. When the lease ends, such a run is lost like any other, but its process keeps running.
+//! Handles runs with `on_disconnect = "continue"`. When the lease ends, such a run counts as lost, but its process
+//! keeps running on the node that is cut off. That process is called the *copy*.
 //!
 //! ```text
-//!   lost ──► the child waits for a place ──► a replacement is assigned ──► the replacement has started
-//!                 └──────── the node returns: the old run goes on ─┘            └─ the node returns, and stops its copy
+//!   lost ──► the child waits for a node ───► a replacement is assigned ──► the replacement has started
+//!                 └─────── the node returns: the old run continues ─┘          └─ the node returns, and stops its copy
 //! ```
 //!
-//! The waiting child, and then its replacement, remember the copy. Every stop, restart and update replaces these, and so
-//! forgets it. The runner stops a copy that the cluster does not name.
+//! The copy is recorded with the waiting child, and then with its replacement. Any stop, restart or update discards
+//! that record. The runner stops a copy that its desired state does not list.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +30,8 @@ use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::state::transition::Transition;
 
-/// Whether a node that is cut off starts a child again after this exit. `is_unhealthy` says that the node stopped the child
-/// for failing its liveness check. Every other exit waits for the cluster to decide.
+/// Whether a node that is cut off restarts a child by itself after this exit. If not, the child waits for the cluster
+/// to decide. `is_unhealthy` means that the node stopped the child for failing its liveness check.
 pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_unhealthy: bool) -> bool {
     let is_normal = match rule_for(&exit.how, spec).filter(|_| !is_unhealthy) {
         Some(ExitAction::Restart) => return true,
@@ -45,7 +46,8 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
     }
 }
 
-/// The copy that may still be running after `run` was lost. Its own process can only be alive if just the lease has ended.
+/// The copy that may still be running after `run` was lost. That is the copy which `run` was to replace, or else `run`
+/// itself if the loss was only an expired lease (`is_by_lease`).
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
@@ -56,7 +58,7 @@ pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
 }
 
 impl Transition<'_> {
-    /// Lets a lost child remember its copy, if the child waits for a place.
+    /// Records the copy of a lost child, if the child waits for a node.
     pub(super) fn remember_copy(&mut self, path: &Path, copy: Option<CutOffCopy>) {
         if let Some(copy) = copy.filter(|_| self.cluster.process(path).is_some())
             && let ProcessPhase::Pending(pending) = &mut self.process(path).phase
@@ -65,7 +67,8 @@ impl Transition<'_> {
         }
     }
 
-    /// A node is back. Its copies have not been reported yet, and other waiting children must not take their slots.
+    /// Reserves slots on a returning node for the copies that may still run there. The node has not reported them yet,
+    /// and other waiting children must not take their slots.
     pub(super) fn reserve_for_copies(&mut self, name: &NodeName, id: SessionId) {
         if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
             return;
@@ -80,14 +83,15 @@ impl Transition<'_> {
         }
     }
 
-    /// A node reports a run that outlived its lease. If it counts as lost and no replacement has started, it goes on.
+    /// Handles a node's report of a run that outlived its lease. If the run counts as lost and no replacement has
+    /// started, it becomes the child's current run again.
     pub(super) fn take_back(&mut self, Ending { path, incarnation, .. }: &Ending, name: &NodeName, id: SessionId) {
         let is_meant = |copy: &&CutOffCopy| copy.incarnation == *incarnation && copy.node == *name;
         let Some(CutOffCopy { since, stage, .. }) = self.cluster.copy_of(path).filter(is_meant).cloned() else {
             return;
         };
         if !may_go_on(&self.cluster, path, name, id) {
-            // Its node stops it now.
+            // The cluster forgets the copy, so its node will stop it.
             self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
             if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
                 pending.cut_off = None;
@@ -114,7 +118,8 @@ impl Transition<'_> {
         }
         self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         let member = self.member(path);
-        member.fatal_runs = None; // Its node has survived it.
+        // The node survived this run, so the child is not suspected of taking nodes down.
+        member.fatal_runs = None;
         let is_its_loss = |entry: &&mut Arc<HistoryEntry>| {
             entry.cause.innermost().is_some_and(|cause| cause.incarnation == Some(*incarnation))
         };
@@ -155,7 +160,7 @@ impl Transition<'_> {
 }
 
 impl Cluster {
-    /// The lost run of a child that goes on if its node returns now.
+    /// The lost run of a child that would continue if its node returned now.
     pub fn copy_of(&self, path: &Path) -> Option<&CutOffCopy> {
         match &self.process(path)?.phase {
             ProcessPhase::Pending(pending) => pending.cut_off.as_deref(),
@@ -165,7 +170,8 @@ impl Cluster {
     }
 }
 
-/// The node already runs the process, so only its labels and its slots matter. A drain has reported the node as empty.
+/// Whether a copy may become the child's current run again. The node already runs the process, so only its labels and
+/// slots matter. A drained node is refused, because the drain has already reported it as empty.
 fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> bool {
     let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else { return false };
     let assigned = cluster.run(path).filter(|run| run.node == *name).map_or(0, |run| run.slots);

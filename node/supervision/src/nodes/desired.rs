@@ -1,7 +1,7 @@
-//! What should run on a node, and what a runner does about it.
+//! Computes the desired state of a node, and the actions with which its runner reaches that state.
 //!
-//! Work is derived from the state, never from a one-time effect: a runner compares what it is told should run with what it
-//! runs, so that a new leader, a reconnecting runner and a restarted node need no path of their own.
+//! Work follows from the state, never from a one-time order. A runner compares the desired state with its processes, so
+//! a new leader, a reconnecting runner and a restarted node need no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,23 +14,24 @@ use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use crate::state::cluster::Cluster;
 use crate::state::dependency_waits::DependencyStage;
 
-/// What should run on `node` under `session`, from a state with the log index `index`. `None` where the session is over.
+/// The desired state of `node` under `session`, or `None` if the session is over. `index` is the log index of
+/// `cluster`.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
     let standing = cluster.session(node, session)?;
     Some(gather(session, index, standing.assigned.iter().filter_map(|path| assignment(cluster, path))))
 }
 
-/// What the cluster wants of one run.
+/// The desired state of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Assignment {
-    /// It should run.
+    /// The run should start or keep running.
     Run(Wanted),
-    /// It should end.
+    /// The run should end.
     End(Ending),
 }
 
 impl Assignment {
-    /// The run that this is about.
+    /// The incarnation of the run.
     pub fn incarnation(&self) -> Incarnation {
         match self {
             Self::Run(wanted) => wanted.incarnation,
@@ -39,7 +40,7 @@ impl Assignment {
     }
 }
 
-/// What the cluster wants of the run at `path`, if there is one.
+/// The desired state of the run at `path`. It is `None` if there is no run, or if the run waits for a dependency.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.awaits_dependency())?);
     let (path, incarnation) = (path.clone(), run.incarnation);
@@ -55,7 +56,8 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     })
 }
 
-/// The spec with all that the node needs to know beyond the keys of the process.
+/// The spec that the node receives. It adds the values of a spawned child, the policy for local restarts, and the
+/// scheduled time of a job.
 fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc<ProcessSpec> {
     let mut spec = cluster.spawned.fill_in(path, spec);
     if spec.on_disconnect == OnDisconnect::Continue {
@@ -67,7 +69,7 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
     spec
 }
 
-/// Puts assignments together, in their order.
+/// Collects assignments into the desired state of a session, and keeps their order.
 pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Item = Assignment>) -> Desired {
     let mut desired = Desired { session, index, run: Vec::new(), end: Vec::new() };
     for assignment in assignments {
@@ -79,32 +81,32 @@ pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Ite
     desired
 }
 
-/// How a run stands with the runner that owns it.
+/// The state of a run on its runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Local {
-    /// It waits out its delay.
+    /// The run waits for its start delay to pass.
     Waiting,
-    /// It was started and has not ended.
+    /// The process has started and has not ended.
     Running,
-    /// It was asked to end.
+    /// The process was asked to stop.
     Stopping,
-    /// It ended, or it was promised that it never starts; the report is under way.
+    /// The run has ended or was cancelled before its start, and the runner is reporting that.
     Over,
 }
 
-/// Something for a runner to do.
+/// An action that brings a runner closer to its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Start it, after its delay.
+    /// Start the run after its delay.
     Start(Wanted),
-    /// Ask it to end.
+    /// Ask the process to stop.
     Stop(Ending),
-    /// It has not started: see to it that it never does, and report so.
+    /// Cancel a run that has not started, and report that it never will.
     Promise(Ending),
 }
 
-/// What a runner does so that what runs becomes what should run. Done twice with its actions carried out, the second time is
-/// empty. What is in neither list is older than the state and over for the cluster already: it is stopped, or never started.
+/// The actions that bring the `local` runs to the desired state. Once they are carried out, a second call returns none.
+/// A local run that `desired` does not list has already ended for the cluster, so it is stopped or cancelled.
 pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (Path, Local)>) -> Vec<Action> {
     let mut actions = Vec::new();
     for ending in &desired.end {

@@ -3,7 +3,7 @@
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Ends all sessions like a shutdown of the whole cluster, which charges no budget and accuses no message.
+    /// Ends all sessions like a shutdown of the whole cluster, which charges no budget and makes no message a suspect.
     pub fn dismiss_all_nodes(&mut self) {
         let nodes = self.cluster.nodes.clone();
         let sessions: Vec<_> =

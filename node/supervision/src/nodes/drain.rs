@@ -16,20 +16,22 @@ use crate::state::text::quantity;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Gives a node no more work and moves what runs there. Lists what is to move, what has its next run there for lack of another
-    /// place, and what has left and is not ready again: the same when it is said again.
+    /// Marks a node as drained, so that it gets no more work and its children move away. Returns the children whose
+    /// move is not finished: they run on the node, have a reservation there, or have left it and are not ready again.
+    /// Repeating the command only returns the current list.
     pub fn drain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
         let reserved = known.sessions.values().flat_map(|session| &session.reserved);
         moves.extend(reserved.filter(|path| !is_held_or_removed(&self.cluster, path)).cloned());
-        // A job finishes where it runs, and a child on every node ends, so these do not move.
+        // A job finishes where it runs, and a child with `count = "every_node"` is removed, so neither moves.
         let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
         moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
         if !was_drained {
             self.reindex_runs(runs_on(known));
-            self.node(name).drained = true; // Places that are kept there are ways back from here on.
+            // Existing reservations stay, but are now used only if no other node has enough free slots.
+            self.node(name).drained = true;
             let text = format!(
                 "{name} is drained: {} to move to other nodes",
                 quantity(&self.cluster, moves.len(), "[child is|children are]")
@@ -43,12 +45,13 @@ impl Transition<'_> {
         Ok(moves.into_iter().map(difference).collect())
     }
 
-    /// Gives a drained node work again.
+    /// Ends the drain of a node, so that it gets work again.
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
         if known.drained {
             let runs = runs_on(known);
-            // A colocated supervisor that waits or is apart may need other room now.
+            // The placement request of a colocated supervisor may change now, if its children wait or run on different
+            // nodes.
             if !self.cluster.placement.waiting().is_empty() || !self.cluster.placement.apart().is_empty() {
                 self.reindex_runs(runs.clone());
             }
@@ -58,7 +61,7 @@ impl Transition<'_> {
                 self.edit_plan(&path, |plan| *plan = RunPlan::default());
             }
             self.node(name).drained = false;
-            // Their pools may have started spare workers for them.
+            // Pools may have started spare workers for the cancelled moves, and no longer need them.
             self.agenda.add_each(FollowUp::OfferTurn, self.cluster.index.turns.spares().iter().cloned());
             self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
@@ -91,7 +94,8 @@ impl Transition<'_> {
         Ok(Vec::new())
     }
 
-    /// Forgets a node whose machine is gone, as an operator has confirmed: what was kept there has ended, and starts elsewhere.
+    /// Forgets a node whose machine is gone, as an operator has confirmed. Its unreachable runs count as ended, and
+    /// their children start elsewhere.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
         if known.leases() > 0 {
@@ -117,8 +121,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether a child that is to run was last seen on a node, did not go down with it, and is not ready again. Not one that waits for
-/// what the node never had.
+/// Whether a child that should run has left this node and is not ready again. A child does not count if it was lost
+/// with the node, or if it waits for labels or slots that the node could not offer either.
 fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> bool {
     let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else { return false };
     let could_run_there = || {
@@ -135,13 +139,14 @@ fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> b
     if !is_missing || process.spec.job.is_some() || !is_to_start(cluster, path) {
         return false;
     }
-    // Not the last in the book: a crash that messages were accused of is charged late.
+    // The last history entry may not be the latest run, because a crash that messages were suspected of can be charged
+    // late.
     let endings = member.history.iter().filter_map(|entry| entry.cause.innermost());
     let last = endings.max_by_key(|ending| ending.incarnation);
     last.is_some_and(|last| last.node.as_ref() == Some(name) && last.class != CauseClass::NodeLost)
 }
 
-/// Whether a child runs or will: at once, in its turn, or with a supervisor above it that starts again.
+/// Whether a child runs or will start without an operator, possibly only with its group or a restarting supervisor.
 fn is_to_start(cluster: &Cluster, path: &Path) -> bool {
     let root = cluster.supervisor(&Path::root(&path.tree()));
     is_to_run(cluster, path) && root.is_some_and(|root| !matches!(root.phase, SupervisorPhase::Failed(_)))

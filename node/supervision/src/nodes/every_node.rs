@@ -1,4 +1,5 @@
-//! `count = "every_node"`: a template whose children follow the nodes. Each child has the name of its node.
+//! Implements `count = "every_node"`, a template with one child for each suitable node. Each child is named after its
+//! node.
 
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::{ChildSpec, Work};
@@ -12,7 +13,7 @@ use crate::tree::rollouts::leave_rollout;
 use crate::tree::specs::ensure_room_for;
 
 impl Transition<'_> {
-    /// Adds and removes such children if a node or a spec has changed.
+    /// Adds and removes the children with `count = "every_node"` if a node or a spec has changed.
     pub fn follow_nodes(&mut self) {
         while self.agenda.take_match_nodes() {
             for at in &self.cluster.index.links.on_every_node.clone() {
@@ -32,7 +33,8 @@ impl Transition<'_> {
             // A node that shuts down stops its runs in order, and a run on a silent node may come back.
             let is_up_to_its_node =
                 node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
-            // What an operator has stopped must not start again when its node returns.
+            // A child that an operator has stopped stays in the tree, so that it does not start again when its node
+            // returns.
             let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
             let is_needed = node.is_some_and(|node| node.drained) && has_dependent_on_its_node(&self.cluster, &path);
             if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held && !is_needed {
@@ -45,7 +47,8 @@ impl Transition<'_> {
             let path = at.child(&id);
             let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);
             if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(&self.cluster, 1).is_ok() {
-                // A new node must not get a version that has yet to prove itself.
+                // During a rolling update, a new node gets the old version, because the new one is not known to work
+                // yet.
                 let old = old_worker(&self.cluster, at).map(|(spec, part)| (spec.clone(), part.clone()));
                 let spec = old.as_ref().map_or(&template.process, |(spec, _)| spec).clone();
                 if let Some((_, Replacement { scope, excused, .. })) = old {

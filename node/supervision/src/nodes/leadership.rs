@@ -1,4 +1,5 @@
-//! Who leads, and who votes: in the state only so that events tell of it. Nothing is decided by it.
+//! Records the Raft leader and members in the state, only so that events can report their changes. No rule depends on
+//! them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use crate::command::{Done, EventKind, ReportedLeadership};
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Takes note of who leads and who votes, with an event for each change.
+    /// Stores the reported leader and members, and adds an event for each change.
     pub fn note_leadership(&mut self, now: ReportedLeadership) -> Done {
         let before = std::mem::replace(&mut self.cluster.records().head.leadership, Arc::new(now.clone()));
         if before.leader != now.leader

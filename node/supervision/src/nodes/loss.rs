@@ -1,6 +1,6 @@
-//! How a session ends: the node is lost, its lease runs out, or it says that it has left.
+//! Ends a session when its node is lost, its lease runs out, or its runner reports that it has left.
 //!
-//! If a session has more runs than fit into one step, it is silent until later steps have ended them all.
+//! If a session has more runs than one step can handle, it is marked as `silent` until later steps have ended them all.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) const LEASE_EXPIRED: &str = "silent beyond its lease";
 const OBITUARY: &str = "(obituary)";
 
 impl Transition<'_> {
-    /// The leader has proof that a session is over.
+    /// Handles the leader's proof that a session is over.
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
             EndProof::Obituary(how) => self.end_session(node, id, &format!("{} {OBITUARY}", clipped(&how, MAX_WHY))),
@@ -35,16 +35,17 @@ impl Transition<'_> {
         Done::Ended
     }
 
-    /// Nothing runs under a session any more, so its children start elsewhere.
+    /// Ends a session under which no process runs any more. Its children start elsewhere.
     pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
         let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
-        let was_silent = ended.silent; // Then the loss has been counted already.
+        // The loss of a silent session has been counted already.
+        let was_silent = ended.silent;
         if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
             self.node(name).losses += u64::from(!was_silent);
             self.event(EventKind::NodeLost, None, Some(name), text);
         }
-        // A group may now do without this node.
+        // A group that waited for slots on this node may now choose another one.
         if self.close_session(name, id) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -54,10 +55,11 @@ impl Transition<'_> {
         }
     }
 
-    /// The runs of the session are lost, except those with `"keep"` or `stop_after`, which become unreachable.
+    /// Handles the end of a lease. The runs of the session are lost, except those with `on_disconnect = "keep"` or
+    /// `stop_after`, which become unreachable.
     fn lease_expired(&mut self, name: &NodeName, id: SessionId, silent_for: Duration) {
         let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
-        // A runner starts no such child before its first observation is applied.
+        // A runner starts no run that survives a disconnect until its first observation is applied.
         if session.observed == 0 {
             return self.end_session(name, id, LEASE_EXPIRED);
         }
@@ -79,11 +81,12 @@ impl Transition<'_> {
         self.begin_teardown(name, id, TeardownKind::LeaseExpired);
     }
 
-    /// The runner says that nothing runs under its session, and that nothing ever will.
+    /// Handles a runner's report that nothing runs under its session, and that nothing ever will.
     pub(super) fn left(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
-        // A runner that has used its session announces the shutdown first.
+        // A runner that has used its session announces the shutdown first. So if this is its first report, the session
+        // was unused.
         let text = if session.observed == 1 {
             self.begin_teardown(name, id, TeardownKind::NeverBegan);
             format!("{name} did not begin session {id}, which was granted too late")
@@ -94,7 +97,7 @@ impl Transition<'_> {
         self.event(EventKind::NodeLeft, None, Some(name), text);
     }
 
-    /// A node had shut down while no majority could hear it, for example with the whole cluster.
+    /// Ends the session of a node that shut down while it could reach no majority, for example with the whole cluster.
     pub(super) fn had_left(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
@@ -108,7 +111,7 @@ impl Transition<'_> {
         self.continue_teardown(SessionTeardown { node: name.clone(), session: id, kind, after: None });
     }
 
-    /// Takes one step of a session that ends or shuts down.
+    /// Takes one step of the teardown of a session that ends or shuts down.
     pub fn continue_teardown(&mut self, teardown: SessionTeardown) {
         let SessionTeardown { node: name, session: id, kind, after } = &teardown;
         let how = match kind {
@@ -118,7 +121,8 @@ impl Transition<'_> {
             TeardownKind::Stopped | TeardownKind::NeverBegan => None,
         };
         let runs = self.next_runs(&teardown);
-        // Only the first step sees the session as it was at its loss.
+        // Only the first step collects evidence against children, because later steps no longer see all runs of the
+        // session.
         let mut evidence = match how.filter(|_| after.is_none()) {
             Some(how) => self.weigh_loss(name, *id, &runs, how == LEASE_EXPIRED || how.ends_with(OBITUARY)),
             None => BTreeMap::new(),
@@ -158,13 +162,14 @@ impl Transition<'_> {
             }
         }
         if after.is_some() {
-            self.reserve_for_delayed(name, ended.into_iter()); // The node may be back already.
+            // The node may be back already, since this is a later step.
+            self.reserve_for_delayed(name, ended.into_iter());
         }
     }
 
     fn mark_stopped(&mut self, path: &Path) {
         self.stop_run(path, StopReason::Shutdown);
-        // Nobody knows whether it had begun, and a temporary child never runs twice.
+        // A temporary child must never run twice. Nobody knows whether this run had started, so it counts as started.
         let (at, is_temporary) = (self.now(), self.member(path).restart == Restart::Temporary);
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase
             && is_temporary
@@ -182,7 +187,8 @@ pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
     cluster.teardowns.iter().any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
 }
 
-/// Whether a run still counts as running after its lease. With `"continue"` it does only if nothing would replace it.
+/// Whether a run still counts as running after its lease has ended. With `on_disconnect = "continue"`, only a temporary
+/// child that is not stopping does, because nothing would replace it.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
     let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
     cluster.run(path).is_some_and(|run| {
@@ -190,7 +196,7 @@ fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
     })
 }
 
-/// The first few runs of a lost node, and how many more there were.
+/// The paths of the first few runs of a lost node and the number of the others, as text for an event.
 fn what_ran<'a>(lost: impl IntoIterator<Item = &'a Path>) -> String {
     Some(first_few(lost)).filter(|names| !names.is_empty()).unwrap_or_else(|| "nothing ran there".into())
 }

@@ -1,7 +1,7 @@
-//! Moves children that run: off a drained node, or onto one node with their colocated siblings.
+//! Moves running children off a drained node, or onto one node with their colocated siblings.
 //!
-//! One rule holds: children that restart together or must stay together move together, as soon as there is room for all
-//! of them. So each move finds these children, reserves all their places, and only then stops the first.
+//! Children that restart together or are colocated move together, as soon as there are free slots for all of them. So
+//! each move finds these children, reserves slots for them all, and only then stops the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::state::turns::{Obstacle, awaited_files, leaves_in_turn, own_obstacle}
 use crate::versions::{RULES_3, RULES_6, RULES_7};
 
 impl Transition<'_> {
-    /// Moves runs off drained nodes, and tries only those for which another node has room.
+    /// Moves runs off drained nodes. It tries only the runs for which another node has enough free slots.
     pub fn drain_into_free_slots(&mut self) {
         if !self.cluster.follows(RULES_3) {
             return self.try_every_move();
@@ -64,11 +64,12 @@ impl Transition<'_> {
         }
     }
 
-    /// Moves runs off drained nodes, and tries each of them.
+    /// Moves runs off drained nodes. It tries every run, without the help of the index.
     pub fn try_every_move(&mut self) {
         let drained = self.cluster.nodes.values().filter(|node| node.drained);
         let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
-        runs.sort_by_key(Path::depth); // A group before what lies deeper in it.
+        // The members of a group are tried before those of the groups nested in it.
+        runs.sort_by_key(Path::depth);
         let (temporary, lasting): (Vec<Path>, Vec<Path>) =
             runs.into_iter().partition(|path| is_temporary(&self.cluster, path));
         let mut without_room = BTreeSet::new();
@@ -84,8 +85,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Keeps places elsewhere for a run and for all that has to go along; then asks it to end. Does nothing where there is no room
-    /// for all of them: a report says so, and what moves as one is tried once.
+    /// Reserves slots elsewhere for a run and for all children that must move with it, and then stops their runs. No
+    /// run stops unless they all fit. `without_room` collects the supervisors whose children failed to move together,
+    /// so that each is tried only once.
     fn move_away(&mut self, path: &Path, without_room: &mut BTreeSet<Path>) {
         let is_here = self.cluster.run(path).is_some_and(|run| is_staying(&self.cluster, run));
         if !is_here || !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
@@ -100,7 +102,8 @@ impl Transition<'_> {
             return;
         }
         if !has_reservation(self.view(), path) && choose(self.view(), path).is_err() {
-            self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path)); // Where others of it have no room for this one.
+            // The child may not fit beside its colocated siblings. They may then have to move together.
+            self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path));
             without_room.extend(whole);
             return;
         }
@@ -124,10 +127,12 @@ impl Transition<'_> {
             without_room.extend(whole);
             return;
         }
-        // They may have started after all. If they have not, their group finds the room again.
+        // These reservations only proved that the temporary members fit. Such a member may turn out to have started,
+        // and then needs no slots. Otherwise its group reserves them again.
         unstarted.iter().for_each(|path| drop(self.take_reservation(path)));
         self.count_work(leaving.len() * CHILD);
-        // Who stays on the drained node may be waited for by one that fits there now.
+        // Slots on the drained node are free now. A child may fit there that the remaining members of its group wait
+        // for.
         if drained_reservations {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -136,7 +141,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Whether a run waits for its files at a node that can still take it.
+    /// Whether a run waits for its files to arrive at a destination node that can still take it.
     fn is_fetching(&self, path: &Path) -> bool {
         let Some(Obstacle::Files(_, node, None)) = awaited_files(&self.cluster, path) else { return false };
         self.cluster
@@ -146,7 +151,8 @@ impl Transition<'_> {
             .is_some_and(|(node, process)| takes(node, process))
     }
 
-    /// Whether the nodes that are reserved for these runs have their files. The other nodes are asked to get them.
+    /// Whether the nodes reserved for these runs have the children's files. A node that lacks them is asked to fetch
+    /// them.
     fn have_files_arrived(&mut self, leaving: &BTreeSet<Path>) -> bool {
         let mut have_arrived = true;
         for path in leaving {
@@ -160,8 +166,9 @@ impl Transition<'_> {
         have_arrived
     }
 
-    /// Asks a temporary run to end, once nothing of its group is to go on where it is: it is never started again, so it needs no place,
-    /// and has nobody to wait for where it is on its own. A job may finish. `left_on` is where others were found to be already.
+    /// Stops a temporary run on a drained node, unless other members of its group must stay on that node. The child
+    /// never restarts, so it needs no reservation. A job may finish first. `left_on` caches the result of [`left_of`]
+    /// for each group.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
         let Some(run) = self.cluster.run(path).filter(|run| is_staying(&self.cluster, run)) else { return };
         if !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
@@ -178,14 +185,16 @@ impl Transition<'_> {
         }
     }
 
-    /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
+    /// Moves colocated children to a node that can take them all, if one of them waits for slots or they run on
+    /// different nodes. This runs after each round of placement.
     pub fn gather_colocated(&mut self) {
         let waiting = self.agenda.take_gatherings();
         let apart = self.apart_that_may_fit();
         for by in waiting.iter().chain(&apart) {
             self.gather(by);
         }
-        // The first of it may be placed later in this change, where the others have no room beside it.
+        // If none of the children runs yet, the first may be assigned later in this command, to a node that cannot take
+        // the others. Gathering is then tried again.
         let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
         self.agenda.add_each(FollowUp::GatherAfterAssignment, to_begin);
@@ -197,7 +206,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The supervisors that were apart and may now be together, or have room to be.
+    /// The colocated supervisors whose children ran on different nodes, and may now share a node or fit on one.
     fn apart_that_may_fit(&mut self) -> Vec<Path> {
         if self.cluster.placement.apart().is_empty() || !self.cluster.follows(RULES_3) {
             return self.cluster.placement.apart().iter().cloned().collect();
@@ -229,18 +238,23 @@ impl Transition<'_> {
             self.evict(path, StopReason::Move);
         }
         for path in &waits_in_turn {
-            self.stand_down(path); // What starts before it may just have been asked to move.
+            // An earlier member of its group may just have been asked to move, so this member must wait for its turn
+            // again.
+            self.stand_down(path);
         }
-        self.agenda.add(FollowUp::OfferFreeSlots); // What waited has a place now.
+        // The children that waited have reservations now, and can be placed.
+        self.agenda.add(FollowUp::OfferFreeSlots);
     }
 
-    /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
+    /// Stops a run that must leave its node because of a shutdown, a drain or colocation. If the run belongs to a
+    /// group, the group restarts and stops its members in order.
     pub fn evict(&mut self, path: &Path, reason: StopReason) {
-        // What is being stopped already, or by its group in its turn, needs no further word.
+        // Nothing is left to do if the run is stopping already, or if a group restart will stop it.
         if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(&self.cluster, path) {
             return;
         }
-        let is_temporary = self.member(path).restart == Restart::Temporary; // Its end restarts nothing.
+        // The end of a temporary child does not restart its group.
+        let is_temporary = self.member(path).restart == Restart::Temporary;
         match path
             .parent()
             .filter(|parent| !is_temporary && is_group(&self.cluster, parent) && self.supervisor(parent).is_up())
@@ -251,21 +265,22 @@ impl Transition<'_> {
     }
 }
 
-/// What a move off a drained node takes.
+/// The children that one move off a drained node involves.
 pub(crate) struct MovePlan {
     /// The runs that leave together.
     pub leaving: BTreeSet<Path>,
-    /// The processes that need places first: these, and what their groups take down that cannot start again where it is.
+    /// The processes that need a reservation before any run stops. They are the leaving runs that restart, and the
+    /// colocated children and group members that have no usable node.
     pub needing: Vec<Path>,
-    /// The temporary members that need room too, because they have not started yet. No place is reserved for them.
+    /// The temporary members that have not started yet. They must fit on other nodes too, but keep no reservation.
     pub unstarted: Vec<Path>,
 }
 
-/// The run at `path`, all on drained nodes that stays together with it, and all that the groups of these take along; and so on,
-/// for each that joins. What stays together and does not run yet needs its place there too.
+/// Plans the move of the run at `path`. The plan includes the runs on drained nodes that are colocated with it or
+/// restart with it, and the same for each of those. Colocated children that do not run yet need a reservation too.
 pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     let (mut leaving, mut needing) = (BTreeSet::new(), BTreeSet::new());
-    // Whose others have joined: what stays together, and what a group takes along, is walked once and not for each of it.
+    // These sets record what has been visited, so that each colocated supervisor and each group is walked only once.
     let (mut together, mut taken_along) = (BTreeSet::new(), BTreeSet::new());
     let mut joining = vec![path.clone()];
     while let Some(path) = joining.pop() {
@@ -273,19 +288,21 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
             continue;
         }
         if is_temporary(cluster, &path) {
-            continue; // It is never started again, and takes nobody along.
+            // A temporary child never restarts, so no other child moves with it.
+            continue;
         }
         needing.insert(path.clone());
         if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
             let (leave, stay): (Vec<Path>, Vec<Path>) =
                 cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
-            // The first is looked at first: its group takes along what those of the later ones do.
+            // The first run must be visited first, because its group restart includes those of the later runs.
             joining.extend(leave.into_iter().rev());
             let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
             needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)));
         }
         if taken_along.contains(&path) {
-            continue; // With one before it.
+            // The group restart of an earlier member already includes this one.
+            continue;
         }
         for with in restarting_with(cluster, &path) {
             if !stays_or_has_reservation(cluster, &with) {
@@ -298,7 +315,8 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         }
     }
     let mut unstarted = unstarted_temporaries(cluster, &leaving);
-    // A colocated one may be in no group with the others. It needs room too, or it would draw them back to the drained node.
+    // A colocated temporary child may share no group with the others. If it has not started, it must fit too, or it
+    // would draw them back to the drained node.
     if cluster.follows(RULES_7) && !together.is_empty() {
         unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
         unstarted.sort();
@@ -307,8 +325,9 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     MovePlan { unstarted, leaving, needing: needing.into_iter().collect() }
 }
 
-/// The temporary members that the groups of these runs take down before they have started. Such a member starts with the next
-/// generation. Without room for it, the group would go back to the drained node and be stopped again, over and over.
+/// The temporary members that have not started yet, and that the group restarts of these runs would take down. Such a
+/// member starts again with its group. If it did not fit, the group would return to the drained node and be stopped
+/// again, over and over.
 fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Path> {
     let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
     for path in leaving.iter().filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path)) {
@@ -334,7 +353,7 @@ fn is_unstarted_temporary(cluster: &Cluster, path: &Path) -> bool {
 }
 
 /// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.
-/// `known` holds, for each group, the position of the last member for which that is so.
+/// `known` caches, for each group, the position of the last member for which that is true.
 fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
     let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else { return false };
     let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
@@ -354,13 +373,13 @@ fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Pat
     supervisor.children.position(path.name()) <= *last
 }
 
-/// Whether a run goes on, on a node that is drained.
+/// Whether a child runs on a drained node, and neither it nor a supervisor above it is being stopped.
 fn is_to_leave(cluster: &Cluster, path: &Path) -> bool {
     let run = cluster.run(path).filter(|run| run.stopping.is_none());
     run.and_then(|run| cluster.nodes.get(&run.node)).is_some_and(|node| node.drained) && goes_on(cluster, path)
 }
 
-/// Whether the next run of a process has room without our doing: where it runs, or where it is kept.
+/// Whether a process needs no new reservation, because it runs or has one on a node that is up and not drained.
 fn stays_or_has_reservation(cluster: &Cluster, path: &Path) -> bool {
     let Some(process) = cluster.process(path) else { return true };
     let takes_work =
@@ -369,13 +388,14 @@ fn stays_or_has_reservation(cluster: &Cluster, path: &Path) -> bool {
     place || cluster.run(path).is_some_and(|run| takes_work(&run.node, run.session))
 }
 
-/// Whether a run is not asked to end yet. What is unreachable moves once its node is back: till then a place would be kept for nobody.
+/// Whether a run is reachable and has not been asked to stop. An unreachable run moves only once its node is back,
+/// because a reservation would be unused until then.
 fn is_staying(cluster: &Cluster, run: &Run) -> bool {
     run.stopping.is_none() && !cluster.is_unreachable(run)
 }
 
-/// The drained nodes on which something below a supervisor is to go on, for lack of a place elsewhere. What is temporary is there for
-/// its sake.
+/// The drained nodes on which children of a supervisor keep running or will restart, because they cannot move yet.
+/// Temporary children do not count, since they stay only as long as the others do.
 fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     let below = cluster.walk(group);
     let lasting = below.iter().filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));
@@ -393,7 +413,7 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     lasting.filter_map(stays_on).collect()
 }
 
-/// Whether a member has its turn in a group that starts, and waits for nothing but a place.
+/// Whether a member is the next to start in its group, and waits only for a node.
 fn is_placed_in_turn(cluster: &Cluster, path: &Path) -> bool {
     let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
     let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);

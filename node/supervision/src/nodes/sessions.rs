@@ -1,4 +1,4 @@
-//! Nodes: how a session begins, and what its runner reports.
+//! Grants sessions to nodes, and applies the observations that their runners report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,14 @@ use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_6;
 
-/// Nodes that a cluster can know.
+/// The most nodes that a cluster can know. Further nodes are refused a session.
 pub const MAX_NODES: usize = 10_000;
-/// Where no node was up, what waits is placed so much after the first one came back, so that it is spread over those that come with it.
+/// The delay of placement after the first node returns to a cluster with no node up. It lets the waiting children
+/// spread over the nodes that return at about the same time.
 const RETURN_TOGETHER: Duration = Duration::from_secs(1);
 
 impl Transition<'_> {
-    /// A runner asks for a session: grants it, and ends those that it proves over.
+    /// Grants a session to a runner, and ends the older sessions that the request proves to be over.
     pub fn grant_session(&mut self, mut request: SessionRequest) -> Outcome {
         let name = request.node.clone();
         if let Some(granted) = granted(&self.cluster, &name, request.nonce) {
@@ -37,7 +38,7 @@ impl Transition<'_> {
             return Err(Rejection::TooMany { what, limit: MAX_NODES as u64 });
         }
         for over in std::mem::take(&mut request.proven_over) {
-            // Few are known, however many are named.
+            // The request may name many sessions, but only the few known ones cost a search of `stopped`.
             if self.cluster.session(&name, over).is_some() && request.stopped.contains(&over) {
                 self.had_left(&name, over);
             }
@@ -62,9 +63,9 @@ impl Transition<'_> {
         Ok(done)
     }
 
-    /// Older sessions stay beside the new one until it is known that nothing of them runs. That is known at once of those under
-    /// which nothing counts as running: nothing ever will, since only the current one is given work. So requests that were
-    /// granted late, one after the other, leave nothing behind.
+    /// Creates the new current session of a node. An older session stays until its runs are known to have ended. One
+    /// without runs is dropped at once, because only the current session gets work. So a series of requests that were
+    /// granted too late leaves no sessions behind.
     fn begin_session(&mut self, request: SessionRequest) -> SessionId {
         let SessionRequest { node: name, nonce, address, role, labels, slots, pid, proven_over: _, stopped: _ } =
             request;
@@ -119,7 +120,8 @@ impl Transition<'_> {
         Ok(Done::Rules(rules))
     }
 
-    /// A runner tells what happened. Numbers go up by one; what was applied already changes nothing.
+    /// Applies an observation of a runner. Observations must arrive in the order of their numbers, and a repeated one
+    /// changes nothing.
     pub fn observe(&mut self, node: &NodeName, id: SessionId, number: u64, observation: Observation) -> Outcome {
         if is_ending(&self.cluster, id) {
             return Err(Rejection::SessionOver(id));
@@ -142,7 +144,7 @@ impl Transition<'_> {
             }
             Observation::Ready { path, incarnation } => self.run_ready(&path, incarnation, node, id),
             Observation::Exited { path, incarnation, exit, started } => {
-                // A run whose lease has expired ends as lost, even if its step has not come yet.
+                // A run whose lease has expired ends as lost, even if the session teardown has not reached it yet.
                 let counts = |run: &Run| run.survives_disconnect || !self.cluster.is_unreachable(run);
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id).filter(counts) {
                     self.run_over(&path, run, RunEnd::Exited { exit, started });
@@ -204,7 +206,8 @@ impl Transition<'_> {
             run.outage.iter_mut().for_each(|outage| outage.replaces = None);
         }
         self.set_timeout(path);
-        // Its group needs no room for it any more to leave the node.
+        // A temporary child that has started never restarts, so its group now needs fewer slots to leave the drained
+        // node.
         if self.cluster.follows(RULES_6) && is_drained(&self.cluster, node) && is_temporary(&self.cluster, path) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -227,21 +230,21 @@ impl Transition<'_> {
     }
 }
 
-/// Whether no node is up, and others than this one are known that could take children.
+/// Whether no node is up, and the cluster knows another node that is not drained and may return soon.
 fn others_may_come(cluster: &Cluster, name: &NodeName) -> bool {
     let mut nodes = cluster.nodes.iter();
     let is_down = nodes.clone().all(|(_, node)| node.current.is_none());
     is_down && nodes.any(|(other, node)| other != name && !node.drained)
 }
 
-/// The session that answered the request with this nonce, where it is not known to be over: a repeated request gets it
-/// again, whatever came meanwhile.
+/// The session that was granted for the request with this nonce, unless it is known to be over. A repeated request gets
+/// that session again, even if a newer one exists.
 fn granted(cluster: &Cluster, name: &NodeName, nonce: u64) -> Option<SessionId> {
     let node = cluster.nodes.get(name)?;
     node.sessions.iter().find(|(_, session)| session.nonce == nonce).map(|(id, _)| *id)
 }
 
-/// The run that is meant, where it counts as running under this session. Words about any other are late.
+/// The child's current run, if it has this incarnation, node and session. A report about any other run is outdated.
 pub(crate) fn run_of(
     cluster: &Cluster,
     path: &Path,

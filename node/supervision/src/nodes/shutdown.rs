@@ -18,7 +18,7 @@ use crate::tree::stopping::stops_side_by_side;
 use crate::versions::{RULES_3, RULES_7};
 
 impl Transition<'_> {
-    /// A node announces its shutdown.
+    /// Handles a node's announcement that it shuts down.
     pub(super) fn leaving(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
@@ -27,7 +27,8 @@ impl Transition<'_> {
         let text = format!("{name} goes: {children} elsewhere");
         self.event(EventKind::NodeLeaving, None, Some(name), text);
         self.close_session(name, id);
-        self.agenda.add(FollowUp::OfferFreeSlots); // A child that waited for room beside its colocated siblings may now go elsewhere.
+        // A child that waited for slots beside its colocated siblings on this node may now go elsewhere.
+        self.agenda.add(FollowUp::OfferFreeSlots);
         self.stop_last_runs(name, id);
     }
 
@@ -40,7 +41,8 @@ impl Transition<'_> {
         was_current
     }
 
-    /// If a node shuts down, this stops the last run of each tree there. Steps that are under way begin again.
+    /// If a node shuts down, this stops the run of each tree that is last in start order there. If earlier steps have
+    /// visited only some of the runs, it begins again with the first.
     pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
         let kind = TeardownKind::ShuttingDown;
         let is_lost = self.cluster.teardowns.iter().any(|other| other.session == id && other.kind != kind);
@@ -63,7 +65,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The runs that this step of a departure visits. If more are left, the departure is queued for another step.
+    /// The runs that this step of a session teardown visits. If more are left, the teardown is queued for another step.
     pub(super) fn next_runs(&mut self, teardown: &SessionTeardown) -> OrdSet<Path> {
         self.cluster.records().teardowns.retain(|other| other.session != teardown.session);
         let Some(session) = self.cluster.session(&teardown.node, teardown.session) else { return OrdSet::new() };
@@ -84,7 +86,7 @@ impl Transition<'_> {
         runs
     }
 
-    /// A run has ended. If its node shuts down, this stops the next run of the same tree.
+    /// Continues the shutdown of a node after a run has ended there, by stopping the next run of the same tree.
     pub(super) fn stop_next_run(&mut self, ended: &Path, name: &NodeName, id: SessionId) {
         if !self.cluster.follows(RULES_3) {
             return self.stop_last_runs(name, id);
@@ -95,9 +97,10 @@ impl Transition<'_> {
             && let Some(run) = within(&runs, &pool).next().and_then(|worker| self.cluster.run(worker))
             && run.stopping.is_some()
         {
-            return; // The end of that worker leads here again.
+            // Another worker of the pool is still stopping, and its end will continue the shutdown.
+            return;
         }
-        // The trees of its dependencies may have waited for it.
+        // The trees that contain the dependencies of the ended run may have waited for it to stop.
         let needed = self.cluster.named_in_after(ended).into_iter().filter(|_| self.cluster.follows(RULES_7));
         for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
             let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else { continue };
@@ -108,12 +111,13 @@ impl Transition<'_> {
         }
     }
 
-    /// The last process or pool of a tree that runs under a session, or else what depends on that there.
+    /// The process or pool to stop next for a tree under a session. That is the last one in start order, unless others
+    /// under the session depend on it and must stop first.
     fn next_to_stop(&mut self, root: Path, name: &NodeName, id: SessionId) -> Option<Path> {
         self.cluster.member(&root)?;
         let mut next = self.last_run(root, name, id)?;
         let runs = self.cluster.session(name, id)?.assigned.clone();
-        // Specs with a cycle are refused. The bound only guards against a mistake.
+        // Specs with a dependency cycle are refused, so this bound only guards against a bug.
         for _ in 0..if self.cluster.follows(RULES_7) { runs.len() } else { 0 } {
             let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
             let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else { break };
@@ -122,7 +126,7 @@ impl Transition<'_> {
         Some(next)
     }
 
-    /// The last process or pool below `at` that runs under a session.
+    /// The last process or pool in start order below `at` that runs under a session.
     fn last_run(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
         while self.cluster.supervisor(&at).is_some() && !stops_side_by_side(&self.cluster, &at) {
             at = self.cluster.last_child_on(&at, name, id)?;

@@ -5,8 +5,8 @@
 //!   cluster                ├─ lease ─┤ unreachable ├────── the rest, and a margin ──────┤ lost
 //! ```
 //!
-//! The wait is a timer in cluster time. That time may jump when another voter leads, so each leadership begins by starting all
-//! these timers again.
+//! The wait is a timer in cluster time. That time may jump when the leader changes, so each new leader restarts all
+//! these timers.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::state::transition::Transition;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
 const KILL_MARGIN: Duration = Duration::from_millis(150);
-/// Two clocks may each be wrong by 0.1 %. The wait grows by its length divided by this.
+/// The margin for clock drift is the wait divided by this number. Two clocks may each be wrong by 0.1 %.
 const DRIFT: u32 = 500;
 
 impl Cluster {
@@ -31,7 +31,8 @@ impl Cluster {
 }
 
 impl Transition<'_> {
-    /// Starts the timer of a run that has become unreachable. Returns the wait, or `None` if the run has no `stop_after`.
+    /// Starts the timer of a run that has become unreachable. Returns the wait, or `None` if the run has no
+    /// `stop_after`.
     pub(super) fn begin_countdown(&mut self, path: &Path) -> Option<Duration> {
         let run = self.cluster.run(path)?;
         let wait = wait_for_end(run, self.cluster.session(&run.node, run.session)?.silent_for)?;
@@ -39,7 +40,8 @@ impl Transition<'_> {
         Some(wait)
     }
 
-    /// A new leader trusts no time that another one has measured, and gives each run its whole wait again.
+    /// Restarts the timer of each unreachable run with its full wait, because a new leader trusts no time that another
+    /// leader has measured.
     pub(crate) fn restart_countdowns(&mut self) {
         for (_, path) in self.cluster.timers.clone() {
             if let Some(wait) = self.cluster.run(&path).and_then(|run| wait_for_end(run, Duration::ZERO)) {
@@ -48,7 +50,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The timer of an unreachable run is due.
+    /// Ends an unreachable run as lost, because its timer is due.
     pub(crate) fn end_countdown(&mut self, path: &Path, run: Run) {
         let how = match run.stop_after() {
             Some(_) => "silent beyond stop_after and shutdown",

@@ -1,4 +1,5 @@
-//! Finds children that take their nodes down. See `docs/failover.md#children-that-take-nodes-down`.
+//! Finds children that take their nodes down. A *trial* is a run of a suspected child, apart from other suspects. See
+//! `docs/failover.md#children-that-take-nodes-down`.
 //!
 //! ```text
 //!   six losses in a row  ──► suspect ── a pause, then a trial ──► lost alone on two nodes ──► quarantined
@@ -23,20 +24,24 @@ use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_5;
 
-/// The default of `max_node_losses`. The first five losses in a row delay nothing, so a failover drill sees no difference.
+/// The default of `max_node_losses`. The first five losses in a row delay nothing, so a failover drill sees no
+/// difference.
 const DEFAULT_LOSSES: u32 = 8;
-/// The different nodes that must be lost in trials. A single one may be a broken machine.
+/// The number of different nodes that must be lost in trials before a quarantine. A single one may be a broken machine.
 const TRIALS: usize = 2;
 /// The most children on trial. Further ones restart as usual, so a false suspicion cannot hold back a whole cluster.
 const MAX_SUSPECTS: usize = 64;
-/// How often the pause doubles after trials that proved nothing. It gives lost machines time to boot.
+/// The most times that the pause before a trial doubles after inconclusive trials. The pause gives lost machines time
+/// to boot.
 const MAX_DOUBLINGS: u32 = 3;
-/// The longest that a suspect waits for the trials of others. Beyond that, only placement keeps suspects apart.
+/// The longest time that a suspect waits for the trials of other suspects. Beyond that, only placement keeps them
+/// apart.
 const LONGEST_QUEUE: Duration = Duration::from_secs(60);
 
 impl Transition<'_> {
-    /// Notes the loss of a session, and returns the new evidence against its `runs`. A loss `is_witnessed` if a working
-    /// cluster noticed it. After an outage of the whole cluster, the nodes report their own losses instead.
+    /// Records the loss of a session, and returns the new evidence against its `runs`. `is_witnessed` means that a
+    /// working cluster noticed the loss. It is false after an outage of the whole cluster, when the nodes report their
+    /// own losses.
     pub(super) fn weigh_loss(
         &mut self,
         node: &NodeName,
@@ -57,7 +62,8 @@ impl Transition<'_> {
         evidence
     }
 
-    /// Stores the evidence against a child whose run is about to end as lost. Returns how long its next start must wait.
+    /// Stores the evidence against a child whose run is about to end as lost. Returns how long its next start must
+    /// wait.
     pub(super) fn act_on_evidence(&mut self, path: &Path, mut evidence: LossEvidence) -> Duration {
         let suspects = &self.cluster.head.loss_watch.suspects;
         let has_room = suspects.len() < MAX_SUSPECTS || suspects.contains(path);
@@ -82,7 +88,8 @@ impl Transition<'_> {
         pause
     }
 
-    /// A trial proves nothing if it turns out to have been the beginning of an outage.
+    /// Discounts a suspect's last trial if another node is lost soon afterwards, because both losses may belong to one
+    /// outage.
     fn void_recent_trial(&mut self, path: &Path) {
         let now = self.now();
         if let Some(evidence) = &mut self.member(path).fatal_runs
@@ -93,16 +100,16 @@ impl Transition<'_> {
     }
 }
 
-/// The circumstances of one loss.
+/// The circumstances of one node loss.
 struct NodeLoss<'c> {
     cluster: &'c Cluster,
     session: &'c Session,
     is_witnessed: bool,
-    /// The time of the previous loss, if it was only just now.
+    /// The time of the previous node loss, if it is recent enough to belong to the same outage.
     recent: Option<Duration>,
     /// Whether only one suspicious child or group ran on the node.
     has_one_suspect: bool,
-    /// The workers that held messages. The rules for mailboxes look for the culprit among those.
+    /// The workers that held messages. They are not blamed, because the mailbox rules suspect their messages instead.
     busy: BTreeSet<&'c Path>,
 }
 
@@ -149,7 +156,8 @@ impl<'c> NodeLoss<'c> {
         match (self.recent, run.stage) {
             (None, _) => false,
             (Some(previous), Stage::Started { .. } | Stage::Ready { .. }) => run.since < previous,
-            // The child was either faster than the report of its start, or sent to a node that was dead already.
+            // No start was reported. Either the child took the node down before that report, or it was assigned to a
+            // node that was dead already.
             (Some(previous), Stage::Assigned) => {
                 run.since < previous || evidence.runs.first().is_none_or(|first| self.session.since <= first.at)
             }
@@ -168,7 +176,8 @@ fn suspected_after(cluster: &Cluster, path: &Path) -> Option<usize> {
     }
 }
 
-/// The pause shows that nodes stay up without the suspect. If it can, it also lasts until other trials are over.
+/// The delay before a suspect's next trial. It shows that nodes stay up without the suspect, and lasts until the trials
+/// of other suspects are over, unless that takes too long.
 fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
     let in_vain = evidence.trials.saturating_sub(evidence.nodes_of_trials().len() as u32);
     let pause = SAME_OUTAGE * (1 << in_vain.min(MAX_DOUBLINGS));

@@ -1,16 +1,18 @@
-//! Runs that outlive the lease of their node: `on_disconnect = keep`. See `docs/design.md#sessions-and-leases`.
-//! `stop_after.rs` adds a time limit to these rules, and `cut_off.rs` adds a replacement.
+//! Handles runs with `on_disconnect = "keep"`, which outlive the lease of their node. `stop_after.rs` adds a time limit
+//! to these rules, and `cut_off.rs` adds a replacement. See `docs/design.md#sessions-and-leases`.
 //!
 //! ```text
-//!   s1 ── its lease ends ──► s1 is silent ── Kept, said under s2 ──► the same run, under s2
-//!                              └── its report, an obituary, a proof by its node, `node remove --dead` ──► ended
+//!   session 1 ── its lease ends ──► silent ── session 2 reports the run ──► the same run, under session 2
+//!                                     └── its exit, an obituary, a proof by its node, `node remove --dead` ──► ended
 //! ```
 //!
-//! *What may run is state* holds as ever: the run stays assigned until an entry ends it, and nothing is started in its place
-//! meanwhile. It belongs to one session at any time. Its node process asks for a new session when a lease has ended, as always,
-//! and says under that one, once, which runs of the older ones are left. So a run moves to a session that is known to have
-//! begun, by the word of the very process that owns it, and never by a request for a session, which may come late or be granted
-//! to nobody. A node process that starts anew knows of no runs: its proof ends them.
+//! Such a run stays assigned until a log entry ends it, and no replacement starts meanwhile. It always belongs to
+//! exactly one session. After a lease has ended, the node asks for a new session as usual. Under that session it sends
+//! one `Observation::Kept`, which lists the surviving runs of its older sessions.
+//!
+//! Only this report moves a run, because it proves that the process which owns the run has begun the new session. A
+//! session request proves no such thing, since it may arrive late or its answer may be lost. A restarted node process
+//! has no runs, and its proof that the older sessions are over ends theirs.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,7 @@ use crate::state::transition::Transition;
 use crate::versions::RULES_8;
 
 impl Transition<'_> {
-    /// The lease of a run's node has ended, and the run still counts as running.
+    /// Marks a run as unreachable: the lease of its node has ended, but it still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
         if self.cluster.follows(RULES_8) {
             // The member is unchanged, but it no longer counts as healthy.
@@ -39,7 +41,8 @@ impl Transition<'_> {
         self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
     }
 
-    /// A runner says under its session what is left of its older ones: that goes on under this one, all else is over.
+    /// Handles a runner's list of the runs that are `left` of its `former` sessions. These runs continue under the
+    /// session `id`, and all other runs of those sessions end.
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
         for older in former.iter().filter(|older| **older < id) {
@@ -60,7 +63,8 @@ impl Transition<'_> {
             self.end_session(name, *older, "its node says that this is gone");
         }
         left.iter().for_each(|run| self.take_back(run, name, id));
-        self.agenda.add(FollowUp::OfferFreeSlots); // What is to leave a drained node may do so now.
+        // The runs are reachable again, so they can now move if the node is drained.
+        self.agenda.add(FollowUp::OfferFreeSlots);
         self.stop_last_runs(name, id);
     }
 
@@ -76,7 +80,7 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, id) {
             session.add_run(path, slots);
         }
-        // The report may have been on its way until the lease of the new session had ended too.
+        // The report may have arrived so late that the lease of the new session has ended too.
         if self.cluster.session(&node, id).is_some_and(|session| session.silent) && self.begin_countdown(path).is_some()
         {
             return;

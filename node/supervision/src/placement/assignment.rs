@@ -22,7 +22,7 @@ use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
 impl Transition<'_> {
-    /// Places a child or group that waits, or notes why it has no place.
+    /// Places a waiting child or group. If no node can take it, this stores the reason.
     pub fn place(&mut self, path: &Path) {
         let placed = match self.cluster.process(path) {
             Some(_) => self.place_process(path),
@@ -43,11 +43,14 @@ impl Transition<'_> {
             Some(kept) if has_reservation => kept,
             kept => match (self.choose_node_once(path), kept) {
                 (Err(reason), Some((node, session))) if has_drained_reservation && !can_use_drained_reservation => {
-                    self.reserve(path, node, session); // Others that it stays with are elsewhere, for now.
+                    // The child keeps its reservation on the drained node, because its colocated siblings are elsewhere
+                    // only for now.
+                    self.reserve(path, node, session);
                     return Err(reason);
                 }
                 (chosen, kept) => {
-                    // Room is free that was kept; and it may leave on its own where all of its group could not.
+                    // The slots of the reservation are free now. The child may leave a drained node alone, even if its
+                    // whole group could not.
                     if kept.is_some() {
                         self.agenda.add(FollowUp::OfferFreeSlots);
                     }
@@ -59,7 +62,7 @@ impl Transition<'_> {
                 }
             },
         };
-        // It may be free to leave already.
+        // The child has returned to a drained node, and another node may already have free slots for its move.
         if is_drained(&self.cluster, &node) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -74,25 +77,29 @@ impl Transition<'_> {
         if !self.failed_requests.is_empty()
             && let Some(by) = colocated_by(&self.cluster, path)
         {
-            // Those that stay with it have somewhere to go from here on.
+            // The colocated siblings can now join this child, so their cached placement failures are outdated.
             self.failed_requests.forget_colocated(&by);
         }
         Ok(())
     }
 
-    /// Finds places for all members that are to start, and begins with the first; or says what is missing.
+    /// Reserves slots for all members of a group that should start, and lets the group start them in order. The error
+    /// explains why the group must keep waiting.
     pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
         if let Some(first) = first_to_ask(&self.cluster, path) {
             self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
         }
         self.reserve_for_group(path)?;
-        self.agenda.add(FollowUp::OfferFreeSlots); // What waits before these may go back with them, so that they need not wait for it.
+        // These members may have reservations on a drained node. A child that must start before them may now use that
+        // node too, so that it does not hold them up.
+        self.agenda.add(FollowUp::OfferFreeSlots);
         self.stop_waiting(path);
         self.set_group(path, Group::Starting);
         Ok(())
     }
 
-    /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
+    /// Chooses a node for a child, or returns why none fits. A failure is cached for all children with the same
+    /// requirements until slots are freed.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
         let kind = LazyCell::new(|| Requirements::of(&self.cluster, path));
         if !self.failed_requests.is_empty()
@@ -109,7 +116,8 @@ impl Transition<'_> {
         chosen
     }
 
-    /// Gives a child its next incarnation on a node.
+    /// Assigns a new incarnation of a child to a node. The runner starts it after the delay `wait`, which counts from
+    /// the exit of the run `after` if there is one.
     pub fn assign(
         &mut self,
         path: &Path,
@@ -164,8 +172,9 @@ impl Transition<'_> {
     }
 }
 
-/// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
-/// below that supervisor, whereas the answer for one process is remembered for all of its kind.
+/// The process to test first for a group below a colocated supervisor. If no node fits this process, the group cannot
+/// start. The test is cheap because its failure is cached, while trying the whole group visits everything below that
+/// supervisor.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
     colocated_by(cluster, group)
         .filter(|_| cluster.follows(RULES_3) && drained_reservations(cluster).next().is_none())?;

@@ -13,7 +13,7 @@ use crate::state::queries::{goes_on, is_drained, is_temporary};
 use crate::state::transition::Transition;
 use crate::state::turns::pool_of;
 
-/// One move can make another one worthwhile, so the children are visited up to so many times.
+/// The most passes over the children. Several are needed, because one move can make another one worthwhile.
 const PASSES: usize = 4;
 
 /// Whether a child can restart on another node without an effect on other children, and without losing its work.
@@ -64,7 +64,8 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     found
 }
 
-/// The node of a run, and the best other node if that is better. `leaving` counts the runs that each node will lose.
+/// The current node of a run, with a better node and its session if there is one. `leaving` counts the runs that the
+/// moves planned so far take off each node.
 fn better_node(
     cluster: &Cluster,
     path: &Path,
@@ -79,7 +80,8 @@ fn better_node(
         rank.children -= leaving.get(*name).copied().unwrap_or(0) + usize::from(*name == here);
         (rank, *name, node.current)
     });
-    // A node that has failed to start the child would fail again. Of equal nodes the first wins, and that is its own.
+    // A node that has failed to start the child would fail again. The current node is first in the list, so it wins a
+    // tie.
     let usable = ranks
         .filter(|(rank, name, _)| if *name == here { !must_leave } else { rank.penalty == 0 && !rank.has_refused });
     let (_, best, session) = usable.min_by_key(|(rank, ..)| *rank).filter(|(_, name, _)| *name != here)?;

@@ -1,7 +1,9 @@
-//! Where a child runs: a pure function of the state, in phases.
+//! Chooses the node for a child, as a pure function of the state.
 //!
-//! Required labels, then capacity, for all that stays together on one node; among those that have both the best by: not refused in this round, preferred labels, penalty
-//! of failed starts (these order, they never exclude), spread, fewest workers of the same pool, fewest children, node name.
+//! A node must have the required labels and enough free slots, for the child and for all children colocated with it.
+//! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
+//! move, no failed start since the child last started, preferred labels, the penalty for failed starts, `spread`,
+//! fewest workers of the same pool, fewest children, and the node's name.
 
 use std::cell::LazyCell;
 
@@ -16,12 +18,13 @@ use crate::state::groups::colocated_by;
 use crate::state::queries::{free, is_drained};
 use crate::state::subtree::name_below;
 
-/// The node that should run the child at `path`, with its session; or what the child waits for, in a sentence that names the
-/// nodes and what each lacks. Room that is kept for others is taken.
+/// The node that should run the child at `path`, with its session. Slots that are reserved count as used. The error is
+/// a sentence that names the nodes and what each lacks.
 pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
     let cluster = view.cluster;
     let Some(process) = cluster.process(path) else { return Err("it is no process".into()) };
-    let colocation = LazyCell::new(|| colocation(view, path)); // Where no node has room, none needs to be asked about others.
+    // This is lazy, because the colocated siblings do not matter if no node fits the child itself.
+    let colocation = LazyCell::new(|| colocation(view, path));
     let fits = |&(name, node): &(&NodeName, &Node)| {
         is_its_node(path, process, name)
             && takes(node, process)
@@ -41,7 +44,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         nodes = best_for_trial(cluster, path, process, nodes.into_iter().filter(fits).collect());
     }
     let crowds = crowds(cluster, path, &process.spec, &nodes);
-    // Where a node is chosen for all of a group, the wishes of all count.
+    // If this choice decides the node of all colocated children, the preferences and penalties of all of them count.
     let all = match &*colocation {
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
         Some(_) | None => &[process],
@@ -49,7 +52,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let mut best = None;
     for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
         let rank = rank(cluster, name, node, all, crowd);
-        // Comparing labels costs more than ranking, and few nodes are better than all before them.
+        // Comparing labels costs more than ranking, so `fits` is checked only for a node that outranks the best so far.
         if best.is_none_or(|(best, _, _)| rank < best) && fits(&(name, node)) {
             best = Some((rank, name, node));
         }
@@ -67,7 +70,7 @@ pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) 
     (crowds[1] < crowds[0] && preferred[1] >= preferred[0]).then_some(best)
 }
 
-/// Whether a node that did not refuse a child in this round can take it now, and nobody has to go along.
+/// Whether the child fits a node that has not failed to start it since its last start, without moving other children.
 pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
     let Some(process) = view.cluster.process(path) else { return false };
     let colocation = colocation(view, path);
@@ -76,7 +79,8 @@ pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
     fits.into_iter().any(|(name, _)| !process.refused_by.contains(name))
 }
 
-/// The nodes that can take a process, where `together` says whether those let them that it stays with; `None` where no node can.
+/// The nodes that can take a process, or `None` if there are none. `together` checks whether the process's colocated
+/// siblings allow a node.
 pub(crate) fn nodes_that_fit<'a>(
     cluster: &'a Cluster,
     process: &Process,
@@ -87,7 +91,8 @@ pub(crate) fn nodes_that_fit<'a>(
     (!fits.is_empty()).then_some(fits)
 }
 
-/// What each node lacks, where none can take a process; `together` says it for the sake of those that it stays with.
+/// The sentence that explains why no node can take a process. `together` supplies the reasons that come from
+/// colocation.
 pub(crate) fn nothing_fits(
     cluster: &Cluster,
     process: &Process,
@@ -104,13 +109,13 @@ pub(crate) fn nothing_fits(
     }
 }
 
-/// Whether a node could take the child at `path` under this session, were it not drained.
+/// Whether a node could take the child at `path` under this session, ignoring any drain of that node.
 pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let lets = |node| colocation(view, path).is_none_or(|all| all.lets_return_to(name, node));
     can_return_alone(view, path, name, session) && view.cluster.nodes.get(name).is_some_and(|node| lets(node))
 }
 
-/// The same, wherever others are that the child stays together with: those may come back, too.
+/// Works like [`can_return`], but ignores where the child's colocated siblings are, because they may return too.
 pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };
@@ -123,7 +128,8 @@ pub(crate) fn fitting(cluster: &Cluster, path: &Path) -> usize {
     cluster.nodes.values().filter(|node| takes(node, process)).count()
 }
 
-/// How many nodes could take all that the child at `path` stays together with; `None` where it does not.
+/// The number of nodes that could take the child at `path` with all its colocated siblings. It is `None` if the child
+/// is not colocated.
 pub(crate) fn fitting_all(view: CachedView<'_>, path: &Path) -> Option<usize> {
     let colocation = colocation(view, path)?;
     let fits = nodes_that_fit(view.cluster, view.cluster.process(path)?, |name, node| colocation.fits(name, node));
@@ -144,8 +150,8 @@ pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
     })
 }
 
-/// The other processes that go along when a child has to go to another node, because they stay together; `None` where some of
-/// those would go on where they are, so that the child cannot go either.
+/// The colocated processes that must move too if a child goes to another node. It is `None` if one of them would keep
+/// running on its node, so that the child cannot move.
 fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     let Some(by) = colocated_by(cluster, path) else { return Some(Vec::new()) };
     let parent = path.parent()?;
@@ -171,26 +177,29 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     Some(moving)
 }
 
-/// Whether a child whose run ended can be restarted where it ran: on a drained node only where no other could take it. A
-/// move may wait for room, a restart must not.
+/// Whether a child can restart on the node of its ended run. A drained node qualifies only if no other node could take
+/// the child, because a restart must not wait for free slots as a move does.
 pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
     let could_leave = || has_reservation(view, path) || choose(view, path).is_ok();
     can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
 }
 
-/// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
+/// Whether a child has a usable reservation: the node is up and not drained, and no colocated sibling ties the child to
+/// another node.
 pub(crate) fn has_reservation(view: CachedView<'_>, path: &Path) -> bool {
     is_reserved(view, path, false)
 }
 
-/// Whether usable room is kept for a child: on a drained node, or on one that takes work.
+/// Whether a child has a reservation that its colocated siblings allow it to use. `on_drained` selects whether the node
+/// must be drained or must not be.
 pub fn is_reserved(view: CachedView<'_>, path: &Path, on_drained: bool) -> bool {
     let Some(place) = reserved_on(view.cluster, path, on_drained) else { return false };
     let anchor = colocation(view, path).and_then(|together| together.anchor);
     anchor.is_none_or(|anchor| anchor == place.node)
 }
 
-/// The room that is kept for a child under the current session of a node: of one that is drained, or of one that takes work.
+/// The reservation of a child, if it belongs to the current session of its node. `drained` selects whether that node
+/// must be drained or must not be.
 pub(crate) fn reserved_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Reservation> {
     let place = cluster.process(path)?.reservation.as_ref()?;
     let node = cluster.nodes.get(&place.node)?;

@@ -1,7 +1,8 @@
-//! Colocation: what keeps a child on one node with others (`colocate = true` on a supervisor above it).
+//! Keeps all children below a supervisor with `colocate = true` on one node.
 //!
-//! Everything below such a supervisor goes where something of it runs already, or has a place. While nothing does, it goes to a
-//! node that can take all of it, so that it moves as one. Where that one has no room for a member, all of it moves: `gathering.rs`.
+//! If one of these children runs on a node or has a reservation there, the others go to that node too. Otherwise the
+//! first child goes to a node that can take them all. If their node later has no free slots for one of them, they all
+//! move (see `gathering.rs`).
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -15,23 +16,24 @@ use crate::state::colocated::{Anchor, CachedView, Together, only_node, whereabou
 use crate::state::groups::colocated_by;
 use crate::state::queries::free;
 
-/// The others that a child stays together with.
+/// The limits that its colocated siblings put on the placement of a child.
 pub(crate) struct Colocation<'a> {
     cluster: &'a Cluster,
-    /// The outermost supervisor that asks for it.
+    /// The outermost supervisor with `colocate = true` above the child.
     by: Path,
-    /// Where something of it runs already, or has a place.
+    /// The node on which a colocated child already runs or has a reservation. It is never a drained node.
     pub anchor: Option<NodeName>,
-    /// The drained nodes that others of it run on, or go back to where there is no room elsewhere. Only where it is open.
+    /// The drained nodes on which colocated siblings run or have a reservation. It is empty if there is an anchor.
     left_on: BTreeSet<NodeName>,
-    /// All that is to run below it and does not yet, or has to leave a drained node and starts again; the child itself included. Only
-    /// where it is open.
+    /// The colocated processes that still need a node, including the child itself and those that must leave a drained
+    /// node. It is empty if there is an anchor.
     pub to_come: Vec<&'a Process>,
-    /// All of it, where it runs already and may have to move: looked at once, for whoever asks what each node lacks.
+    /// All colocated children, which may have to leave the anchor together. This is computed once, and only to explain
+    /// why a node cannot take the child.
     whole: OnceCell<Option<ColocatedSet<'a>>>,
 }
 
-/// What keeps the child at `path` together with others; `None` where nothing does.
+/// The colocation limits for the child at `path`, or `None` if the child is not colocated.
 pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Colocation<'a>> {
     let by = colocated_by(view.cluster, path)?;
     if let Some(node) = only_node(view.cluster, &by, path) {
@@ -42,12 +44,12 @@ pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Coloca
 }
 
 impl Colocation<'_> {
-    /// Whether a node is chosen for all that is to come, and not only for one more.
+    /// Whether there is no anchor yet, so that the node chosen for this child must take all colocated children.
     pub fn is_open(&self) -> bool {
         self.anchor.is_none()
     }
 
-    /// Why a node cannot take the child, for the sake of the others; `None` where it can.
+    /// The reason why colocation keeps the child off a node, or `None` if it does not.
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         if self.fits(name, node) {
             return None;
@@ -68,7 +70,7 @@ impl Colocation<'_> {
         Some(format!("has {free} of {} slots free, {by} needs {needed} as a whole", node.slots))
     }
 
-    /// Whether the others let a node take the child.
+    /// Whether colocation allows the child on this node.
     pub fn fits(&self, name: &NodeName, node: &Node) -> bool {
         let all_fit = || {
             let (needed, free) = self.room(name, node);
@@ -77,26 +79,27 @@ impl Colocation<'_> {
         self.anchor.as_ref().map_or_else(all_fit, |anchor| anchor == name)
     }
 
-    /// The slots that all need that is to come, and those that a node has for it.
+    /// The slots that the processes in `to_come` need together, and the slots that a node can offer them.
     fn room(&self, name: &NodeName, node: &Node) -> (u64, u64) {
         let needed = self.to_come.iter().map(|process| u64::from(process.spec.slots)).sum();
-        // What some of it take there already they do not need again.
+        // Slots that these processes already use or have reserved on the node are available to them too.
         (needed, free(node) + self.to_come.iter().map(|process| taken_on(name, process)).sum::<u64>())
     }
 
-    /// Whether the others let the child go on on a node where it ran. On a drained node they do unless they are elsewhere already: what
-    /// is still to come waits for another node anyway, and not at its expense.
+    /// Whether colocation allows the child to restart on its previous node. A drained node is allowed unless a sibling
+    /// is on another node already. The siblings that have not started need not fit there, because they wait for another
+    /// node anyway.
     pub fn lets_return_to(&self, name: &NodeName, node: &Node) -> bool {
         (self.is_open() && node.drained) || self.fits(name, node)
     }
 
-    /// The drained nodes that others of it run on or go back to: none where one is elsewhere.
+    /// The drained nodes on which colocated siblings run or have a reservation. There are none if there is an anchor.
     pub fn left_behind_on(&self) -> impl Iterator<Item = &NodeName> {
         self.left_on.iter()
     }
 }
 
-/// The slots of a node that a process takes, or that are kept for it there.
+/// The slots that a process uses or has reserved on a node.
 fn taken_on(name: &NodeName, process: &Process) -> u64 {
     let place = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
     let run = match &process.phase {
@@ -108,7 +111,8 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
 
 impl Together {
     fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
-        // Where something runs counts more than where room is kept: the two differ only while a new spec has begun to ask for this.
+        // A run decides the anchor before a reservation does. Their nodes differ only after a new spec has turned
+        // colocation on.
         let kept = || self.kept.iter().find(|at| self.processes[**at].0 != *path);
         let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
             Some(Some(Anchor::Runs(node) | Anchor::Kept(node))) => Some(node.clone()),

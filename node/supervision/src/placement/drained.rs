@@ -1,7 +1,7 @@
 //! Restarts on a drained node: a child that cannot move yet must not stay down.
 //!
-//! A reservation on a drained node is a *way back*. A child uses it only if no other node has room. A new member of a
-//! group may start beside such a child, because the group could not start without it.
+//! A child may have a reservation on a drained node, which it uses only if no other node has enough free slots. A new
+//! member of a group may start on that node too, because the group could not start without the new member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +15,24 @@ use crate::state::groups::{collect, colocated_by, group_of};
 use crate::state::queries::{is_startable, is_temporary};
 use crate::state::subtree::within;
 
-/// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
-/// where no other node can take it.
+/// Whether a child has a reservation on a drained node, and its colocated siblings allow that node. The child uses the
+/// reservation if no other node can take it.
 pub(crate) fn can_use_drained_reservation(view: CachedView<'_>, path: &Path) -> bool {
     is_reserved(view, path, true)
 }
 
-/// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
+/// Whether a child has a reservation on a drained node, even if its colocated siblings are elsewhere for now.
 pub(crate) fn has_drained_reservation(cluster: &Cluster, path: &Path) -> bool {
     reserved_on(cluster, path, true).is_some()
 }
 
-/// The children for which a drained node keeps room.
+/// The children that have a reservation on a drained node.
 pub(crate) fn drained_reservations(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     let drained = cluster.nodes.values().filter(|node| node.drained);
     drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.reserved)
 }
 
-/// The temporary members of a child's group for which a drained node keeps room.
+/// The temporary members of a child's group that have a reservation on a drained node.
 pub(crate) fn temporary_drained_reservations(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(group) = group_of(cluster, path) else { return Vec::new() };
     let sessions = cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
@@ -40,12 +40,13 @@ pub(crate) fn temporary_drained_reservations(cluster: &Cluster, path: &Path) -> 
     members.filter(|member| is_temporary(cluster, member)).cloned().collect()
 }
 
-/// The drained node to which a child goes back.
+/// The drained node on which a child has a reservation.
 fn goes_back_to<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
     reserved_on(cluster, path, true).map(|place| &place.node)
 }
 
-/// Those of these that go back to their drained nodes, where nothing but the drain is in the way. What stays together is asked for once.
+/// The children in `starting` that can use a reservation on a drained node. The node of colocated children is looked up
+/// only once for each supervisor.
 pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTreeSet<&'a Path> {
     let cluster = view.cluster;
     let mut anchors: BTreeMap<Path, Option<NodeName>> = BTreeMap::new();
@@ -58,8 +59,9 @@ pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTre
     starting.iter().filter(goes_back).collect()
 }
 
-/// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
-/// would wait for it.
+/// A drained node for a child that later members of a starting group wait for, at any level above it. The child may use
+/// such a node if one of those members has a reservation on a drained node, because that member could not start
+/// otherwise.
 pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     if !fits_a_drained_node(view.cluster, path) {
         return None;
@@ -72,15 +74,15 @@ pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -
     beside_those_it_stays_with(view, path).or_else(|| beside_its_group(view, path, &waiting))
 }
 
-/// Room on a drained node to which others go back that a child stays together with.
+/// A drained node that can take a child, and on which its colocated siblings run or have a reservation.
 pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     fits_a_drained_node(view.cluster, path).then_some(())?;
     let colocation = colocation(view, path)?;
     first_to_return_to(view, path, colocation.left_behind_on())
 }
 
-/// Room on a drained node to which others of its group go back: of use for a child that stays together with nobody, or with
-/// none that goes back elsewhere.
+/// A drained node that can take a child, and on which one of the processes in `starting` has a reservation. It is
+/// `None` if the child's colocated siblings are on a drained node, because the child must follow them.
 pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
     let cluster = view.cluster;
     fits_a_drained_node(cluster, path).then_some(())?;
@@ -96,7 +98,8 @@ pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Pa
     first_to_return_to(view, path, back.into_iter().filter(|name| takes_all(name)))
 }
 
-/// Asked first, since it takes no look at others: most of those that wait have none.
+/// Whether any drained node has the labels and the free slots for a child. Callers check this first, because it visits
+/// no other member and rules out most waiting children.
 fn fits_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
     let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drained);
     drained
@@ -114,11 +117,11 @@ fn first_to_return_to<'n>(
     })
 }
 
-/// The processes that wait until what starts at `path` is ready: of each group above it that starts its members in turn, those of
-/// the members after it.
+/// The processes that cannot start until the member at `path` is ready. They belong to the later members of each
+/// starting group above `path`.
 pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
-    // The callers only look for ways back among the result.
+    // The callers only search the result for reservations on drained nodes.
     if drained_reservations(cluster).next().is_none() {
         return found;
     }

@@ -8,7 +8,7 @@ use pando_protocol::spec::ProcessSpec;
 use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase, Refusal};
 use crate::state::queries::{free, used};
 
-/// The time in which a penalty halves.
+/// The half-life of a node's penalty for failed starts.
 const PENALTY_HALVES: Duration = Duration::from_secs(60);
 
 /// Whether a node can take a child.
@@ -17,7 +17,7 @@ pub(crate) fn takes(node: &Node, process: &Process) -> bool {
     takes_work && has_room(node, &process.spec) && has_labels(node, &process.spec)
 }
 
-/// Why a node cannot take a child; `None` where it can.
+/// The reason why a node cannot take a child, or `None` if it can.
 pub(crate) fn obstacle(node: &Node, process: &Process) -> Option<String> {
     if takes(node, process) {
         return None;
@@ -32,7 +32,8 @@ pub(crate) fn obstacle(node: &Node, process: &Process) -> Option<String> {
     Some(what)
 }
 
-/// Which labels a node lacks that a child requires; `None` where it has them all.
+/// The label, feature or ability that a child requires and a node lacks, as text. It is `None` if the node has them
+/// all.
 pub(crate) fn lacking_labels(node: &Node, spec: &ProcessSpec) -> Option<String> {
     if has_labels(node, spec) {
         return None;
@@ -57,15 +58,17 @@ pub(crate) fn has_room(node: &Node, spec: &ProcessSpec) -> bool {
     used(node) + u64::from(spec.slots) <= u64::from(node.slots)
 }
 
-/// How good a choice a node is. The least is the best, and of equal ones the first by name is taken.
+/// How well a node suits a child. The lowest rank is the best, and the node's name breaks a tie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// A node that fetches the files already is kept, or two nodes could take turns for ever.
+    /// False for the node that a planned move has already chosen. That node wins, because otherwise two nodes could
+    /// alternate forever in fetching the child's files.
     is_no_destination: bool,
     pub has_refused: bool,
     preferred: std::cmp::Reverse<usize>,
     pub penalty: u32,
-    /// The siblings with the same value of the label in `spread`, and the workers of the same pool.
+    /// The number of siblings on nodes with the same value of the `spread` label, and the number of the pool's other
+    /// workers on this node.
     crowd: (u32, u32),
     pub children: usize,
 }
@@ -87,7 +90,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     }
 }
 
-/// For each of `nodes`, the siblings of a child that are near it.
+/// The `crowd` of a child's [`Rank`] for each of `nodes`.
 pub(crate) fn crowds(
     cluster: &Cluster,
     path: &Path,
@@ -98,18 +101,19 @@ pub(crate) fn crowds(
     near.unwrap_or_else(|| vec![0; nodes.len()]).into_iter().zip(cluster.workers_on(path, nodes)).collect()
 }
 
-/// Whether a child may run on this node at all. A child on every node has the name of its own.
+/// Whether a child may run on this node at all. A child with `count = "every_node"` may run only on the node that it is
+/// named after.
 pub(crate) fn is_its_node(path: &Path, process: &Process, node: &NodeName) -> bool {
     !process.spec.on_every_node || path.name() == node.as_str()
 }
 
 impl Refusal {
-    /// The time from `now` until no failed start counts any more.
+    /// The time from `now` until the penalty for failed starts has decayed to zero.
     pub fn penalty_left(&self, now: Duration) -> Duration {
         (self.at + PENALTY_HALVES * (u32::BITS - self.count.leading_zeros())).saturating_sub(now)
     }
 
-    /// How many failed starts still count at `now`.
+    /// The number of failed starts that still count at `now`. It halves every minute.
     pub fn count_at(&self, now: Duration) -> u32 {
         let halvings = now.saturating_sub(self.at).as_secs() / PENALTY_HALVES.as_secs();
         self.count.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0)

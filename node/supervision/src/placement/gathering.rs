@@ -1,4 +1,5 @@
-//! Finds a node for all children of a colocated supervisor, if they are apart or one has no room beside the others.
+//! Finds one node for all children of a colocated supervisor, if they run on different nodes or one of them does not
+//! fit beside the others.
 //!
 //! The move waits for a temporary child to end, because that child would not start again. See `nodes/moves.rs`.
 
@@ -14,7 +15,8 @@ use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Notes what a new spec wants on one node and is not: it moves as soon as one can take all of it.
+    /// Records the colocated supervisors of a tree whose children run on different nodes after a change of the spec.
+    /// The children move as soon as one node can take them all.
     pub fn note_apart(&mut self, root: &Path) {
         let colocated = entries_within(&self.cluster.members, root)
             .filter(|(_, member)| matches!(&member.body, Body::Supervisor(own) if own.colocate));
@@ -27,19 +29,20 @@ impl Transition<'_> {
     }
 }
 
-/// All that a supervisor keeps together, as far as it runs or is to run.
+/// The processes below a colocated supervisor that run or should run.
 pub(crate) struct ColocatedSet<'a> {
     cluster: &'a Cluster,
     by: Path,
     pub running: Vec<(Path, &'a Run)>,
-    /// The processes that need room where it goes: also those that had ended, and start again with their group.
+    /// The processes that need slots on the destination node, including finished ones that restart with their group.
     pub needing: Vec<(Path, &'a Process)>,
-    /// What has to end first, in words.
+    /// The condition that the move waits for, as text for users.
     awaits: Option<String>,
 }
 
 impl<'a> ColocatedSet<'a> {
-    /// `None` where nothing of it runs, or it is to stop: then nothing has to move.
+    /// Collects the processes below `by`. Returns `None` if no move is needed, because none of them runs or the
+    /// supervisor is about to stop.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         if !goes_on(cluster, by) || is_taken_down_with(cluster, by) {
             return None;
@@ -63,7 +66,8 @@ impl<'a> ColocatedSet<'a> {
         Some(Self { cluster, by: by.clone(), running, needing, awaits })
     }
 
-    /// Where all of it goes; `None` where it is all there, or no node can take it now.
+    /// The node to which all processes should move. It is `None` if they are all there already, if the move must wait,
+    /// or if no node can take them now.
     pub fn destination(&self) -> Option<(NodeName, SessionId)> {
         if self.awaits.is_some() {
             return None;
@@ -78,7 +82,7 @@ impl<'a> ColocatedSet<'a> {
         Some((name.clone(), node.current?))
     }
 
-    /// Why a node cannot take all of it; `None` where it can.
+    /// The reason why a node cannot take all processes, or `None` if it can.
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         let by = &self.by;
         let Some(session) = node.current.filter(|_| !node.drained) else { return Some("takes no work".into()) };
@@ -100,13 +104,14 @@ impl<'a> ColocatedSet<'a> {
         None
     }
 
-    /// What has to end before all of it can move.
+    /// The condition that the move waits for, such as the end of a temporary child.
     pub fn awaits(&self) -> Option<&str> {
         self.awaits.as_deref()
     }
 }
 
-/// What starts again with these, which are in start order: of a group the first takes along what the later ones do.
+/// The processes that restart if the runs in `ending` end. `ending` must be in start order, because only the first run
+/// of each group is checked. Its restart includes those of the later members.
 pub(crate) fn taken_along<'p>(cluster: &Cluster, ending: impl Iterator<Item = &'p Path>) -> BTreeSet<Path> {
     let mut groups = BTreeSet::new();
     let first = ending.filter(|path| groups.insert(path.parent()));

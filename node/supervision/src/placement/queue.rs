@@ -1,4 +1,4 @@
-//! How children and groups enter and leave the queue for places.
+//! How children and groups enter and leave the placement queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::versions::RULES_3;
 /// The longest queue whose entries get a timer each when they are held back. A longer queue is paused as a whole.
 const HELD_BACK_ONE_BY_ONE: usize = 1_000;
 
-/// Children of one tree that begin to wait together and have an event each; more have one for all of them.
+/// If more children of one tree begin to wait at once, they share one event instead of getting one each.
 const ANNOUNCED_ONE_BY_ONE: usize = 8;
 
 impl Transition<'_> {
-    /// Puts a child into the queue for a place, not before `after` from now.
+    /// Puts a child into the placement queue. It is not placed until the delay `after` has passed.
     pub fn wait_for_node(&mut self, path: &Path, after: Duration) {
         let not_before = self.now().saturating_add(after);
         let pending = self.enqueue(path, not_before);
         self.process(path).phase = ProcessPhase::Pending(pending);
     }
 
-    /// The last place in the queue of those that wait for places, for a child or the next generation of a group.
+    /// Appends a child or a restarting group to the placement queue. The caller must store the result in the member.
     pub fn enqueue(&mut self, path: &Path, not_before: Duration) -> Pending {
         let order = self.cluster.head.next_order;
         self.cluster.records().head.next_order += 1;
@@ -38,7 +38,7 @@ impl Transition<'_> {
         Pending { order, not_before, waits_for: None, cut_off: None }
     }
 
-    /// Takes a child, or the next generation of a group, out of the queue for places.
+    /// Takes a child or a restarting group out of the placement queue.
     pub fn stop_waiting(&mut self, path: &Path) {
         let Some(pending) = self.cluster.pending_at(path).cloned() else { return };
         self.cluster.records().placement.remove(pending.order, path);
@@ -46,7 +46,7 @@ impl Transition<'_> {
         self.cluster.records().timers.remove(&(pending.not_before, path.clone()));
     }
 
-    /// Offers no room to the queue for this time.
+    /// Stops offering free slots to the placement queue for this time.
     pub fn pause_queue(&mut self, time: Duration) {
         let until = self.now().saturating_add(time);
         self.cluster.records().placement.pause(until);
@@ -75,7 +75,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Places nothing that could be placed now before this time has passed.
+    /// Delays the placement of all queued children and groups that are due now by this time.
     pub fn hold_back_what_waits(&mut self, time: Duration) {
         let (now, until) = (self.now(), self.now().saturating_add(time));
         let mut held = self.cluster.placement.waiting().clone();
@@ -98,8 +98,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Tells who began to wait in this change. What waits for something else than before is no news: else each change of a node would
-    /// be one for each child that waits, and no room would be left among the events for any other story.
+    /// Adds events for the children and groups that began to wait during this command. A changed reason adds no event.
+    /// Otherwise each change of a node would add one for every waiting child, and push all other events out of the
+    /// event log.
     pub fn announce_waiting(&mut self) {
         let Some(waiting) = self.agenda.take_announcements() else { return };
         let mut of_trees: BTreeMap<TreeName, Vec<(Path, String)>> = BTreeMap::new();

@@ -1,6 +1,6 @@
-//! Reservations: slots for the members of a group that start in turn, and for a run that moves.
+//! Reserves slots for the members of a group that start in order, and for children that move.
 //!
-//! A group that does not find places for all members reserves none, so that two groups never block each other.
+//! A group reserves slots for all its members or for none, so that two groups never block each other.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use crate::state::subtree::within;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Keeps room on a node for the next run of a child.
+    /// Reserves slots on a node for the next run of a child, in place of any earlier reservation.
     pub fn reserve(&mut self, path: &Path, node: NodeName, session: SessionId) {
         self.take_reservation(path);
         let process = self.process(path);
@@ -34,16 +34,16 @@ impl Transition<'_> {
         }
     }
 
-    /// Keeps the room that a run took which has just ended, where its node can take the next one too; on a drained node as a
-    /// way back. One that has a place already goes there.
+    /// Reserves the slots of a run that has just ended for the child's next run, if the node can still take the child.
+    /// The node may be drained. A child with a usable reservation keeps that one.
     pub fn reserve_same_node(&mut self, path: &Path, run: &Run) {
         if !has_reservation(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
             self.reserve(path, run.node.clone(), run.session);
         }
     }
 
-    /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
-    /// that it stays together with: they may come back, too.
+    /// Reserves the slots of an ended run only if its node is drained, so that the child can restart there if no other
+    /// node fits. The nodes of colocated siblings are ignored, because the siblings may return too.
     pub fn reserve_on_drained_node(&mut self, path: &Path, run: &Run) {
         let is_needed = is_drained(&self.cluster, &run.node) && !has_reservation(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
@@ -51,7 +51,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The room that was kept for a child. From here on it is not kept any more.
+    /// Removes the reservation of a child, and returns its node and session. The slots are not offered to other
+    /// children.
     pub fn take_reservation(&mut self, path: &Path) -> Option<(NodeName, SessionId)> {
         self.cluster.process(path)?.reservation.as_ref()?;
         let Reservation { node, session, slots } = self.process(path).reservation.take()?;
@@ -63,21 +64,22 @@ impl Transition<'_> {
         Some((node, session))
     }
 
-    /// Gives up the room that is kept for a child.
+    /// Removes the reservation of a child, and offers the slots to waiting children.
     pub fn release_reservation(&mut self, path: &Path) {
         if self.take_reservation(path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
 
-    /// Gives up the room that is kept for a member and all below it.
+    /// Releases the reservations of a member and of all members below it.
     pub fn release_reservations_below(&mut self, path: &Path) {
         for below in reserved_below(&self.cluster, path) {
             self.release_reservation(&below);
         }
     }
 
-    /// The same, but for ways back: who stops may start again.
+    /// Works like [`Self::release_reservations_below`], but keeps reservations on drained nodes, because the member may
+    /// start again.
     pub fn release_new_reservations_below(&mut self, path: &Path) {
         for below in reserved_below(&self.cluster, path) {
             if !has_drained_reservation(&self.cluster, &below) {
@@ -86,18 +88,19 @@ impl Transition<'_> {
         }
     }
 
-    /// Gives up the room that is kept under every session of a node.
+    /// Releases the reservations under all sessions of a node.
     pub fn release_reservations_on(&mut self, node: &NodeName) {
         let Some(known) = self.cluster.nodes.get(node) else { return };
         let kept: Vec<Path> = known.sessions.values().flat_map(|session| session.reserved.iter().cloned()).collect();
         kept.iter().for_each(|path| self.release_reservation(path));
     }
 
-    /// Keeps places for all processes that start with a group; those that have one keep it. All that comes from drained nodes
-    /// leaves them, or goes back: a drain does not cost a group its life.
+    /// Reserves slots for all processes that start with a group, and keeps their usable reservations. If the other
+    /// nodes cannot take them all, the processes from drained nodes return there, so that a drain never keeps a group
+    /// down.
     ///
-    /// # Errors
-    /// What is missing. Then no room is kept for the group but ways back, which are of no use to others.
+    /// The error explains what is missing. The processes then keep only their reservations on drained nodes, which no
+    /// other child could use.
     pub fn reserve_for_group(&mut self, group: &Path) -> Result<(), String> {
         let starting = processes_to_start(&self.cluster, group);
         let waiting = waiting_for(&self.cluster, group);
@@ -117,7 +120,7 @@ impl Transition<'_> {
         if found.is_ok() {
             self.count_work(starting.len() * CHILD);
         } else {
-            // Not those of others of the group, which are on the move.
+            // Only the starting members lose their reservations. Other members of the group may hold one for a move.
             for path in &starting {
                 let place = self.cluster.process(path).and_then(|process| process.reservation.clone());
                 match (place, former.get(path)) {
@@ -130,7 +133,8 @@ impl Transition<'_> {
         found
     }
 
-    /// Gives up what a child was found a moment ago, without a word: nobody was refused for its sake. What it had before it has again.
+    /// Undoes a reservation that was just made, and restores the `former` one. The freed slots need no offer, because
+    /// no child was refused in between.
     pub fn restore_reservation(&mut self, path: &Path, former: Option<&Reservation>) {
         self.take_reservation(path);
         if let Some(Reservation { node, session, .. }) = former {
@@ -138,11 +142,10 @@ impl Transition<'_> {
         }
     }
 
-    /// Finds new places for all of these and keeps them. Those with the fewest nodes to choose from choose first, of equals
-    /// those that need the most.
+    /// Makes new reservations for all these children. Those that fit the fewest nodes choose first, and among equals
+    /// those that need the most slots.
     ///
-    /// # Errors
-    /// What is missing. Then all is kept as before.
+    /// The error explains what is missing. All reservations are then as before.
     pub fn reserve_all(&mut self, paths: Vec<Path>) -> Result<(), String> {
         self.reserve_all_by(paths, |change, path| choose(change.view(), path))
     }
@@ -164,7 +167,7 @@ impl Transition<'_> {
                     kept.push(path);
                 }
                 Err(reason) => {
-                    // Those of a moment ago are given up without a word: nobody was refused for their sake.
+                    // The undone reservations need no offer of free slots, because no child was refused in between.
                     kept.iter().for_each(|path| drop(self.take_reservation(path)));
                     former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
@@ -174,8 +177,9 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Lets those of a group that ran on drained nodes go back there, since there is no room elsewhere for all, and finds places
-    /// for the rest: elsewhere, or beside those that go back, be it once this group is ready that they wait for.
+    /// The fallback if the other nodes cannot take a whole group. Members with a reservation on a drained node keep it.
+    /// The rest get a reservation elsewhere, or on a drained node to which a process in `starting` or `waiting`
+    /// returns.
     fn go_back(&mut self, starting: &[Path], waiting: &[Path]) -> Result<(), String> {
         let back: Vec<Path> = starting.iter().chain(waiting).cloned().collect();
         let without = |change: &Self| {
@@ -191,17 +195,17 @@ impl Transition<'_> {
                 .or_else(|reason| beside_its_group(change.view(), path, &back).ok_or(reason))
         };
         self.reserve_all_by(without(self), pick)?;
-        // Where something had to go elsewhere, what stays together with it goes there too.
+        // If a child got a node that is not drained, its colocated siblings must follow it there.
         self.reserve_all_by(without(self), pick)
     }
 }
 
-/// Why a group waits if one of its processes has no place.
+/// The reason why a group waits if no node can take one of its processes.
 pub(crate) fn no_place(path: &Path, reason: &str) -> String {
     format!("{path} has no place: {reason}")
 }
 
-/// Those at and below `path` for whom room is kept.
+/// The children at and below `path` that have a reservation.
 fn reserved_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
     sessions.flat_map(|session| within(&session.reserved, path)).cloned().collect()
@@ -212,7 +216,8 @@ fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {
         return paths;
     }
     let mut choosing: Vec<(usize, Path)> = paths.into_iter().map(|path| (fitting(view.cluster, &path), path)).collect();
-    // What stays together is placed in one go, so that nobody takes the room that its first member saw for all of it.
+    // Colocated children are placed right after each other, so that no other child takes the slots that the first one
+    // found for them all.
     let together = |path: &Path| colocated_by(view.cluster, path).unwrap_or_else(|| path.clone());
     let mut wholes: BTreeMap<Path, (usize, Reverse<u64>)> = BTreeMap::new();
     for (nodes, path) in &choosing {

@@ -1,4 +1,4 @@
-//! The brake: after a node loss, many children do not all start at once on the remaining nodes.
+//! The start rate limit, which keeps the children of a lost node from all starting at once on the remaining nodes.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use pando_protocol::ids::Path;
 use crate::state::cluster::Head;
 use crate::state::intensity::pseudo_random;
 
-/// Starts of one loss that are not delayed.
+/// The number of children that start without a delay after one node loss.
 const FREE_STARTS: usize = 50;
-/// The pause between two further starts in the whole cluster: 50 a second.
+/// The interval between delayed starts in the whole cluster, which allows 50 a second.
 const START_INTERVAL: Duration = Duration::from_millis(20);
-/// The largest random delay before the first of those.
+/// The largest random delay before the first delayed start.
 const START_JITTER_MS: u64 = 1_000;
 
-/// The delays of `count` starts after a loss.
+/// The delays for the first `count` starts after a node loss.
 pub(crate) fn start_delays(head: &mut Head, count: usize) -> Vec<Duration> {
     let mut start_delays = vec![Duration::ZERO; count.min(FREE_STARTS)];
     if count > FREE_STARTS {
@@ -26,7 +26,7 @@ pub(crate) fn start_delays(head: &mut Head, count: usize) -> Vec<Duration> {
     start_delays
 }
 
-/// The delays of `count` starts after a loss that has had its free starts.
+/// The delays for `count` more starts after a node loss whose undelayed starts are used up.
 pub(crate) fn further_start_delays(head: &mut Head, count: usize) -> Vec<Duration> {
     let next = |_| {
         head.rate_limited_until = head.rate_limited_until.max(head.now).saturating_add(START_INTERVAL);
@@ -35,7 +35,7 @@ pub(crate) fn further_start_delays(head: &mut Head, count: usize) -> Vec<Duratio
     (0..count).map(next).collect()
 }
 
-/// The delays of the children of a supervisor that starts. A restart of the supervisor must not get around the brake.
+/// The delays for the children of a starting supervisor. Restarting a supervisor must not bypass an active rate limit.
 pub(crate) fn start_delays_below_supervisor(head: &mut Head, count: usize) -> Vec<Duration> {
     if head.rate_limited_until > head.now { start_delays(head, count) } else { vec![Duration::ZERO; count] }
 }

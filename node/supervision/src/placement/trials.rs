@@ -1,4 +1,4 @@
-//! Chooses the node for the trial of a child that may take nodes down.
+//! Chooses the node on which to test a child that is suspected of taking nodes down. See `nodes/suspects.rs`.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::session::NodeRole;
@@ -6,7 +6,7 @@ use pando_protocol::session::NodeRole;
 use crate::state::cluster::{Cluster, Node, Process};
 use crate::state::queries::used;
 
-/// If the child is a suspect, this keeps the nodes whose loss would prove the most and harm the least.
+/// If the child is a suspect, this narrows `nodes` to those whose loss would prove the most and harm the least.
 pub(super) fn best_for_trial<'c>(
     cluster: &Cluster,
     path: &Path,

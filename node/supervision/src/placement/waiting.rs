@@ -1,7 +1,7 @@
-//! Offers free room to the children and groups that wait, and says why the others still wait.
+//! Offers free slots to the waiting children and groups, and stores why the others still wait.
 //!
-//! The revised rules try only the entries whose need is met (see `index.rs`). The reason that is stored with a waiting child is
-//! therefore not kept up to date, and reports compute the current one.
+//! From rules version 3 on, only the entries whose placement request can be met are tried (see `state/index.rs`). The
+//! reason stored with a waiting child may therefore be outdated, and reports compute the current one.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_3, RULES_4};
 
-/// What a child waits for if it fits a node and the queue is paused.
+/// The reason shown for a child that waits only because the placement queue is paused.
 pub(crate) const ITS_TURN: &str = "its turn to be placed";
 
 impl Transition<'_> {
@@ -44,7 +44,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Returns whether the step is over. The queue then continues in the next step.
+    /// Pauses the queue until the next step if this step has reached its work limit. Returns whether it has.
     fn pause_if_step_is_over(&mut self) -> bool {
         let is_over = self.is_step_over() && self.cluster.follows(RULES_4);
         if is_over {
@@ -53,8 +53,8 @@ impl Transition<'_> {
         is_over
     }
 
-    /// Offers the free room to everything that waits for it.
-    /// Returns whether the step has work left for moves.
+    /// Offers the free slots to all waiting children and groups. Returns whether moves may be tried too, which is false
+    /// if the queue is paused or the step reaches its work limit.
     pub fn offer_free_slots(&mut self) -> bool {
         if !self.cluster.follows(RULES_3) {
             self.try_each();
@@ -106,8 +106,8 @@ impl Transition<'_> {
         }
     }
 
-    /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
-    /// slots first, so the node keeps room for its own children.
+    /// Reserves slots on a lost node that is back, for its own children that the start rate limit still delays.
+    /// Otherwise other waiting children would take all its slots first.
     pub fn reserve_for_delayed<'a>(&mut self, node: &NodeName, delayed: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
         if !self.cluster.follows(RULES_3)
@@ -130,7 +130,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The older rules store the newest reason with each waiting child, so they have to visit all of them.
+    /// Tries to place every waiting child and group. Rules before version 3 need this, because they store the current
+    /// reason with each.
     fn try_each(&mut self) {
         for (_, path) in self.cluster.placement.waiting().clone() {
             if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= self.now()) {
@@ -140,8 +141,8 @@ impl Transition<'_> {
     }
 }
 
-/// The groups that are starting and have a member that goes back to a drained node. Their other members may use that node too,
-/// and no need says so.
+/// The starting groups that have a member with a reservation on a drained node. Their other members may use that node
+/// too, which their placement requests do not express.
 fn starting_with_drained_reservations(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
     let groups = drained_reservations(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
