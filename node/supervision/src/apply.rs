@@ -1,4 +1,4 @@
-//! The only way to change replicated state.
+//! [`apply()`] applies one command to the replicated state. Nothing else may change that state.
 
 mod access;
 mod timers;
@@ -20,19 +20,19 @@ use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_3;
 
-/// Bytes of differences in one reply: what stands in it has to fit into a frame.
+/// The most bytes of differences that one reply may list. The limit keeps the reply within one frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
 
-/// Runs everything that is due at `stamp`, then `command`. Deterministic to the byte. A panic in what is due is caught: the timer
-/// is dropped, with an event of [`crate::EventKind::RulePanicked`].
+/// Runs the timers that are due at `stamp`, and then `command`. The result is deterministic to the byte.
 ///
-/// # Panics
-/// Where `command` panics: only by a bug of ours. Whoever calls it keeps a clone, puts that back and answers *internal*, identically on every voter.
+/// If a timer panics, it is dropped and an event of the kind [`crate::EventKind::RulePanicked`] is recorded. A panic in
+/// `command` is a bug in Pando, and is not caught here. The caller must keep a clone of the state, restore it and
+/// answer with an internal error, in the same way on every voter.
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
-    // The commands of one entry share a stamp. Only the first of them takes a step of the work that is due.
+    // The commands of one log entry share a stamp. Only the first of them runs the timers that are due.
     let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
     let takes_step = takes_step && !matches!(command, Command::RestartCountdowns);
-    // A stamp from a leader whose clock lags never turns time back.
+    // Cluster time never goes back, even if the clock of the leader lags.
     cluster.head.now = cluster.head.now.max(stamp.at);
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Transition::new(cluster, stamp.wall);
@@ -79,7 +79,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Applies a client's change, once: a retry gets the reply that the first one got.
+    /// Applies a client's change at most once. A retry gets the stored reply of the first attempt.
     fn write_once(&mut self, write: Write) -> Outcome {
         let Write { client, sequence, lowest_unanswered, change, by } = write;
         if let Some(reply) = earlier_reply(&self.cluster, client, sequence) {
@@ -90,7 +90,7 @@ impl Transition<'_> {
         outcome
     }
 
-    /// Does what an operator asks.
+    /// Passes a client's change to the rule that handles it.
     pub fn request(&mut self, mut request: Change) -> Result<Changed, Rejection> {
         if let Change::SendWith(sending) = &request
             && let Some((node, child)) = &sending.child
@@ -138,7 +138,7 @@ impl Transition<'_> {
     }
 }
 
-/// Leaves differences out that are too many for one reply: the longest paths of a large tree alone are.
+/// Truncates the list of differences to [`DIFFERENCE_BYTES`]. The paths of one large tree can exceed that limit.
 fn within_bounds(mut changed: Changed) -> Changed {
     let mut bytes = 0;
     let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for, at_once }| {

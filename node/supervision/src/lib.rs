@@ -1,4 +1,4 @@
-//! The rules of Pando: what happens to a supervision tree when processes crash, nodes go away and operators speak.
+//! The rules of Pando decide what happens to a supervision tree after a crash, a node loss or an operator's command.
 //!
 //! ```text
 //!   (Stamp, Command) ──► apply ──► Cluster'  +  Applied { outcome, events }
@@ -22,8 +22,9 @@
 //!   state              the data, its indexes and the questions about it
 //! ```
 //!
-//! No clock, dice, IO, async, logging, hash maps or floats: the same log gives the same state, to the byte, on every
-//! machine. Nothing here acts: runners compare [`desired::desired`] with what runs.
+//! This crate uses no clock, randomness, I/O, async code, logging, hash maps or floats. So the same log gives the same
+//! state, to the byte, on every machine. The rules start and stop no process themselves. Each runner compares
+//! [`desired::desired`] with its processes and acts on the difference.
 //!
 //! # The version of the rules
 //!
@@ -56,5 +57,5 @@ pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 pub use state::cluster;
 
-/// The version of the rules that this build knows. To be raised with the first change of them after a release.
+/// The newest rules version that this build knows. Raise it with the first change to the rules after a release.
 pub const RULES: u32 = versions::RULES_8;

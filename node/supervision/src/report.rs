@@ -1,4 +1,4 @@
-//! What people see of the state. Nothing here changes it.
+//! Read-only views of the state for users, such as the rows of `pando tree` and the text of `pando explain`.
 
 mod deploys;
 mod events;

@@ -1,4 +1,5 @@
-//! From which version of the rules on a command may stand in the log: a voter of an older build could not read it.
+//! The versions of the rules, and the version that each command needs. A voter cannot read a command of a newer
+//! version.
 
 use pando_protocol::added::{self, Feature};
 use pando_protocol::codec;
@@ -8,16 +9,18 @@ use pando_protocol::spec::ProcessSpec;
 use crate::command::{Command, EndProof};
 use crate::state::cluster::{Cluster, Node};
 
-/// The version that holds every rule which changed after the first release (that one had version 2).
-/// Code does what is new only if [`Cluster::follows`] says so: voters of the first release apply the same log.
+/// The version with the first changes after the first release, which had version 2. New behavior must be guarded by
+/// [`Cluster::follows`], because voters of the first release apply the same log.
 pub const RULES_3: u32 = 3;
-/// The version that brought added fields, safer changes of specs and message ids that are never used twice.
+/// The version that introduced added fields, safer spec changes and message ids that are never reused.
 pub const RULES_4: u32 = 4;
 /// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
 pub const RULES_5: u32 = 5;
-/// The version that corrected trials of new versions, scouts, schedules that cannot be planned, and changes of parameters.
+/// The version that corrected the trials of rolling updates, trial starts after a dependency wait, schedules that
+/// cannot be planned, and changes of parameters.
 pub const RULES_6: u32 = 6;
-/// The version that brought cluster ids, children that keep running during an outage, keys, and the present rule for failed messages.
+/// The version that brought cluster ids, children that keep running during an outage, message keys, and the present
+/// rule for failed messages.
 pub const RULES_7: u32 = 7;
 /// The version in which every change records all work that can follow from it. See `state/agenda.rs`.
 pub const RULES_8: u32 = 8;
@@ -30,17 +33,15 @@ impl Cluster {
 }
 
 impl Node {
-    /// The feature of this child for which the node's program is too old.
+    /// Returns a feature of the spec that this node's version of Pando does not support, if there is one.
     pub fn too_old_for(&self, spec: &ProcessSpec) -> Option<Feature> {
         (self.rules < crate::RULES).then(|| codec::newest_demand(spec))?.filter(|feature| feature.since > self.rules)
     }
 }
 
 impl Command {
-    /// Refuses what a voter may not be able to read that knows no newer rules than `current`, those of the state.
-    ///
-    /// # Errors
-    /// [`Rejection::RulesTooOld`].
+    /// Checks that a voter with the rules version `current` can read this command. Pass the version of the state. A
+    /// command that needs a newer version is refused with [`Rejection::RulesTooOld`].
     pub fn readable_under(&self, current: u32) -> Result<(), Rejection> {
         if current >= crate::RULES {
             return Ok(());

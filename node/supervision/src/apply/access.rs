@@ -26,7 +26,8 @@ impl Transition<'_> {
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
         let by = by.filter(|_| self.cluster.follows(RULES_5));
         let is_routine = is_routine(&self.cluster, &change);
-        // These changes may cause their own event only when they are complete. By then their author is forgotten.
+        // These changes take several steps, and may emit their own event only at the end, when their author is no
+        // longer known. So an event that names the author is added now.
         let slow = match change.operation() {
             _ if by.is_none() => None,
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
@@ -58,7 +59,8 @@ impl Transition<'_> {
         Ok(Changed { event: self.cluster.last_event(), ..changed })
     }
 
-    /// Remembers who has stopped or restarted a member, if the events from `first` on say that somebody has.
+    /// Records `by` as the member's operator, if an event from the position `first` on reports that a member was
+    /// stopped, quarantined or restarted.
     fn note_operator(&mut self, first: usize, by: Option<&Arc<str>>) {
         use EventKind::{MemberQuarantined, MemberRestarted, MemberStopped};
         let event = self.events()[first..]
@@ -138,7 +140,7 @@ impl Transition<'_> {
     }
 }
 
-/// Whether programs make such a request in large numbers.
+/// Whether the change is of a kind that programs request in large numbers. Its events are then marked as routine.
 fn is_routine(cluster: &Cluster, change: &Change) -> bool {
     let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
     match change.operation() {

@@ -1,10 +1,9 @@
-//! What happens because time passed, as a step of its own before each command: one timer whose rule panics must not take every
-//! command with it, for ever.
+//! Runs the timers that are due, in a separate transition before a command.
 //!
-//! A panic in a command is answered *internal*, and the command is left out. But what is due is due again at the next command:
-//! so here a panic is caught, the state of before is put back, and the timers are run one by one. The one that panics is dropped,
-//! with an event that says which; what it was to do waits for an operator. The same log panics in the same place, so every voter
-//! drops the same timer.
+//! A command that panics is refused with an internal error and is gone. But a timer that panics would be due again at
+//! the next command, and would make all later commands fail. So this module catches the panic, restores the previous
+//! state and runs the timers one by one. It drops the timer that panics and names it in an event. An operator must then
+//! restart the affected member. The same log panics in the same place, so every voter drops the same timer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -22,9 +21,9 @@ use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 use crate::state::working_state::WorkingState;
 
-/// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
+/// Runs the timers that are due at the present cluster time. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
-    // This comes before the attempt, so that an offer of slots that panics is not made again.
+    // The placement timer is cleared before the attempt, so that it does not fire again if placement panics.
     let placement_wakes = cluster.placement.wake(cluster.head.now);
     if !placement_wakes && first_due(cluster).is_none() && silent_client(cluster).is_none() {
         return Vec::new();
@@ -55,7 +54,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
         });
         events.extend(attempted.unwrap_or_else(|| give_up(cluster, wall, &timer)));
     }
-    // Where forgetting panics, clients stay known.
+    // If removing the silent clients panics, their records stay in the state.
     let forgotten = attempt(cluster, wall, |change| {
         change.cluster.forget_silent_clients();
     });
@@ -79,7 +78,7 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
             return change.into_events();
         }
     };
-    // What the panic said may differ from build to build, and the state must not.
+    // The event omits the panic's message, because that may differ between builds and the state must not.
     let text = format!(
         "a rule panicked when the delay of {path} was over, which is a bug: it was left out and {path} waits for `pando restart {path}`; please report what the log of a voter says"
     );
@@ -89,10 +88,10 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
     change.into_events()
 }
 
-/// What `step` made happen. `None`: it panicked, and the state is as before.
+/// Runs `step` and returns its events. If it panics, this restores the previous state and returns `None`.
 fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Transition<'_>)) -> Option<Vec<Event>> {
     let kept = cluster.clone();
-    // The state is thrown away after a panic, so nobody sees what it broke.
+    // `AssertUnwindSafe` is sound here, because the half-changed state is discarded after a panic.
     let attempted = catch_unwind(AssertUnwindSafe(|| {
         let mut change = Transition::new(cluster, wall);
         step(&mut change);
@@ -102,7 +101,7 @@ fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Transition<'
 }
 
 impl Wakeup {
-    /// Removes the timer that is due `at`.
+    /// Removes this timer from the state. `at` is the time at which it is due.
     fn stop(&self, at: Duration, cluster: &mut WorkingState<'_>) {
         let records = cluster.records();
         match self {
@@ -111,7 +110,7 @@ impl Wakeup {
             Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
             Self::Task(root) => records.tasks.remove(root),
             Self::Turn(pool) => cluster.end_rest(pool),
-            // One step serves both, and sets both timers again.
+            // `AdvanceWaits` handles both the update and the dependency wait of this path, and sets both timers again.
             Self::Update(path) | Self::Dependency(path) => {
                 records.rollouts.set_timer(path, None);
                 records.dependency_waits.stop_timer(path);
@@ -129,7 +128,7 @@ impl Wakeup {
             Self::Turn(pool) => {
                 change.count_work(CHILD);
                 change.agenda.add(FollowUp::OfferTurn(pool.clone()));
-                // Its update may have waited too.
+                // A rolling update of the pool may also have waited for this timer.
                 if let Some((worker, _)) = entries_within(change.cluster.rollouts.processes(), pool).next() {
                     change.agenda.add(FollowUp::AdvanceWaits(worker.clone()));
                 }

@@ -1,4 +1,4 @@
-//! What a pipeline needs to know: the spec that runs, and whether it has worked.
+//! Reports for deployment pipelines: which spec a tree runs, and whether its deployment has succeeded.
 
 use std::time::Duration;
 
@@ -17,13 +17,10 @@ use crate::state::subtree::{entries_within, upwards};
 use crate::state::turns::update_policy;
 use crate::tree::revert::spec_to_restore;
 
-/// The default of `ready.within`. The default time of a wait covers it.
+/// The default of `ready.within`. The default timeout of a wait already allows for a start that takes this long.
 const USUAL_START: Duration = Duration::from_secs(10);
 
-/// The spec of a tree with this number, or its current one.
-///
-/// # Errors
-/// There is no such tree or spec.
+/// Returns the spec of a tree with this number, or its current spec. It fails if there is no such tree or spec.
 pub fn kept_spec(cluster: &Cluster, tree: &TreeName, number: Option<u64>) -> Result<TreeSpec, Rejection> {
     let spec = match number {
         Some(_) => spec_to_restore(cluster, tree, number)?.spec,
@@ -32,7 +29,7 @@ pub fn kept_spec(cluster: &Cluster, tree: &TreeName, number: Option<u64>) -> Res
     Ok(spec.as_ref().clone())
 }
 
-/// How far the work at and below `path` is.
+/// The progress of the deployment at and below `path`.
 pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
     let (mut deployment, spec) = (Deployment::new(settled(cluster, path)?), cluster.trees.get(&path.tree())?);
     deployment.spec = cluster.current_spec(&spec.name).map_or(1, |kept| kept.number);
@@ -63,7 +60,8 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
     Some(deployment)
 }
 
-/// Children may start one after the other, so their times add up.
+/// The extra time that a wait must allow for job timeouts, slow starts and `healthy_for`. The times are added up,
+/// because children may start one after the other.
 fn allowance(spec: &TreeSpec) -> Duration {
     let of_children = spec.children().into_iter().filter_map(|(_, child)| {
         let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };

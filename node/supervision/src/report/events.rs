@@ -1,4 +1,4 @@
-//! Makes the sentence of an event from its values. The wording is no part of the state, so any release may change it.
+//! Builds the sentence of an event from its values. The wording is not part of the state, so any release may change it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::state::event_facts::{EventFacts, JobObstacle, Recovery};
 use crate::state::text::human;
 
 impl Event {
-    /// What has happened, in a sentence.
+    /// Describes the event in one sentence.
     pub fn sentence(&self) -> Cow<'_, str> {
         let Some(facts) = &self.facts else { return self.stored_text.as_str().into() };
         let (path, node) = (self.path.as_ref().map(Path::as_str), self.node.as_ref().map(NodeName::as_str));
@@ -22,7 +22,7 @@ impl Event {
 
 fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
     match facts {
-        // `pando spawn --wait` looks for these last words.
+        // `pando spawn --wait` recognizes this event by the suffix `NORMAL_END`.
         EventFacts::EndedNormally { cause } => format!("{path} ended on {node}: {cause}{NORMAL_END}"),
         EventFacts::NoLongerReady { failure } => {
             format!("{path} is no longer ready on {node}: the readiness check {failure}")

@@ -1,4 +1,4 @@
-//! The story of one member: what it does, what happens next, when it gives up.
+//! The text of `pando explain`: what a member does, what happens next, and when it gives up.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::state::intensity::Window;
 use crate::state::subtree::entries_within;
 use crate::state::text::{budget, human};
 
-/// Why a member is as it is, and what happens next.
+/// Explains the present state of a member, and what happens next.
 pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let member = cluster.member(path)?;
     let mut rows = rows(cluster, path).into_iter();
@@ -55,8 +55,8 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     })
 }
 
-/// The newest ending at or below a member. After an escalation or a group restart, this is the ending that caused it,
-/// and not one of the stops that followed.
+/// The cause of the newest end of a run at or below a member. After an escalation or a group restart, this is the cause
+/// of that escalation or restart, and not one of the stops that followed.
 fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChain> {
     if let Some(Supervisor {
         phase:
@@ -68,7 +68,8 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChai
     }
     let own_and_below = entries_within(&cluster.members, path);
     let endings = own_and_below.flat_map(|(at, member)| member.history.iter().map(move |entry| (at, entry)));
-    // Of one moment the outermost tells most: an escalation holds the crash that caused it.
+    // Among entries with the same time, the outermost member's wins, because an escalation includes the crash that
+    // caused it.
     let newest = endings.max_by_key(|(at, entry)| {
         let tells = *at == path || !is_for_its_group(&entry.cause);
         (tells, entry.last, std::cmp::Reverse(at.depth()))
@@ -76,14 +77,14 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChai
     newest.map(|(_, entry)| entry.cause.as_ref())
 }
 
-/// Whether a child was stopped only because another of its group had ended.
+/// Whether a child was stopped only because another member of its group had ended.
 fn is_for_its_group(cause: &CauseChain) -> bool {
     cause.innermost().is_some_and(|cause| {
         cause.class == CauseClass::Stopped && cause.message.starts_with(StopReason::Group.as_str())
     })
 }
 
-/// The outermost supervisor above a member that is not up: what has to happen to it before anything can happen here.
+/// The outermost supervisor above a member that is not up. The member cannot start before that supervisor does.
 fn highest_down<'c>(cluster: &'c Cluster, path: &Path) -> Option<(Path, &'c Member)> {
     let above = std::iter::successors(path.parent(), Path::parent);
     let down = above.filter(|above| cluster.supervisor(above).is_some_and(|supervisor| !supervisor.is_up()));
@@ -98,7 +99,8 @@ fn has_failed(member: &Member) -> bool {
 
 fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause> {
     if (member.is_down() && !has_failed(member)) || cluster.is_job(path) {
-        return Vec::new(); // Nothing that is down can crash, and what lets it run again empties the window.
+        // A member that is down cannot crash, and its window is emptied when it starts again.
+        return Vec::new();
     }
     // Until a failed supervisor starts again, its window is shown as it was at the crash that spent the budget.
     let fatal = cluster.supervisor(path).filter(|own| !own.is_up()).and_then(|own| own.window.crashes.back());
@@ -175,7 +177,7 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
     format!("{what} on {node} as incarnation {number}: {node} {why}, and nothing is started in its place{then}")
 }
 
-/// What the sentence about a child adds if a lost run of it may still be running.
+/// Extends the sentence `now` if a lost run of the child may still be running on a disconnected node.
 fn with_copy(now: String, cluster: &Cluster, path: &Path) -> String {
     let is_away = |copy: &&CutOffCopy| cluster.nodes.get(&copy.node).is_some_and(|node| node.current.is_none());
     let Some(CutOffCopy { incarnation, node, .. }) = cluster.copy_of(path).filter(is_away) else { return now };
@@ -321,7 +323,8 @@ fn next_delay(member: &Member) -> String {
 
 fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
     if member.is_down() || WaitReasons::default().stops_before(cluster, path).is_some() {
-        return String::new(); // It has, or nothing of it can crash at anybody's charge.
+        // The member is down or about to be stopped, so no crash of it can be charged to a budget.
+        return String::new();
     }
     if let Body::Supervisor(own) = &member.body
         && own.children.iter().next().is_some()
@@ -363,7 +366,7 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
 fn spent(cluster: &Cluster, window: &Window, intensity: Intensity, owner: &str, then: String) -> String {
     let Intensity::Limited { max_restarts, .. } = intensity else { return format!("never: {owner} is unlimited") };
     let count = window.counting(cluster.head.now, intensity).count();
-    // The budget pays for `max_restarts`; the crash after those is the one too many.
+    // The budget allows `max_restarts` crashes, and the next one exceeds it.
     let more = (max_restarts as usize + 1).saturating_sub(count).max(1);
     let crashes = if more == 1 { "crash" } else { "crashes" };
     format!("{owner} has {count} of {} spent; after {more} more {crashes}, {then}", budget(intensity))

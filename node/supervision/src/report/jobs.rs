@@ -1,4 +1,4 @@
-//! What people see of jobs.
+//! Reports on jobs, for `pando job ls`, `pando tree` and `pando explain`.
 
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobRow;
@@ -45,8 +45,8 @@ fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
     row
 }
 
-/// Makes the row of a process that of a job, if it is one. A job counts as ready if it has succeeded. A cron job counts as
-/// ready unless it has a problem.
+/// Adjusts the tree row of a process if that process is a job. A plain job counts as ready if it has succeeded. A cron
+/// job counts as ready unless it has a problem.
 pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) {
     let Some(process) = as_job(member) else { return };
     if row.state == State::Running {
@@ -57,7 +57,7 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if !goes_on(cluster, &row.path) {
         return;
     }
-    // A run keeps its old spec, but the tree is whole only by the new one.
+    // A running job keeps its old spec, but the newest spec decides whether it counts as a cron job here.
     if !cluster.stays_cron_job(&row.path) {
         if process.has_finished() && has_succeeded(member) {
             (row.alive, row.configured, row.verdict) = (1, 1, Verdict::Healthy);
@@ -142,7 +142,7 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
     Some(JobStory { now: Some(now), next, gives_up })
 }
 
-/// What a supervisor shows if this row of its child is that of a job with a problem.
+/// If `row` belongs to a job that has failed, returns the sentence that the supervisors above it show.
 pub(super) fn failure(cluster: &Cluster, row: &TreeRow) -> Option<String> {
     (row.verdict == Verdict::Failed && cluster.is_job(&row.path)).then(|| format!("the job {} has failed", row.path))
 }

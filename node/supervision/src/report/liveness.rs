@@ -1,4 +1,4 @@
-//! What people read about runs that fail their liveness check.
+//! The sentences that describe runs which fail their liveness or readiness check.
 
 use pando_protocol::ids::Path;
 
@@ -6,7 +6,7 @@ use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{Cluster, Run};
 use crate::state::text::human;
 
-/// What a failing run does, for `explain`.
+/// Describes a run that fails a check, for `explain`.
 pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
     let (node, number) = (&run.node, run.incarnation);
     if let (Some(unready), None, None) = (&run.unready, &run.failing, run.stopping) {
@@ -23,7 +23,7 @@ pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
     Some(format!("{what} on {node} (incarnation {number}): the liveness check {}", failing.why))
 }
 
-/// What a failing run waits for.
+/// Describes what a run that fails a check waits for.
 pub(super) fn awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
     if run.unready.is_some() && run.failing.is_none() && run.stopping.is_none() {
         return Some("it fails its readiness check, and keeps running until it passes again".into());

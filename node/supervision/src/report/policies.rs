@@ -1,4 +1,4 @@
-//! What people see of rolling updates, kept specs, dependencies and failed children.
+//! Reports on rolling updates, the spec history, dependency waits and failed children.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,7 @@ use crate::state::text::human;
 use crate::state::turns::{busy_workers, pool_of};
 use crate::tree::rollouts::has_given_up;
 
-/// The kept specs of a tree, the oldest first.
-///
-/// # Errors
-/// There is no such tree.
+/// Lists the specs in a tree's history, the oldest first. It fails if there is no such tree.
 pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Rejection> {
     let all = cluster.specs_of(tree);
     let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
@@ -32,7 +29,7 @@ pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Re
     Ok(rows.collect())
 }
 
-/// The progress of the update that has this scope.
+/// Describes the progress of a rolling update. `scope` is the member that has the key `update`.
 pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String> {
     let (rollout, queues) = (cluster.rollouts.scopes().get(scope)?, cluster.rollouts.queues().get(scope)?);
     let what = if rollout.is_revert { "revert" } else { "update" };
@@ -48,13 +45,13 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
     })
 }
 
-/// The worker for which an update waits although none of its own is on trial.
+/// The unavailable worker that holds up an update while no process of that update is on trial.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
     let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
     busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once).first().map(|worker| (*worker).clone())
 }
 
-/// The part of a process in an update.
+/// Describes what a process waits for in its rolling update.
 pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
     let is_halted = covering_update(cluster, path)?.1.halted.is_some();
     match cluster.rollouts.stage(path)? {
@@ -95,7 +92,7 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
     Some(format!("{version}{scope}: {}{}", update_progress(cluster, scope)?, advice.unwrap_or_default()))
 }
 
-/// What a run waits for at the gate of a dependency.
+/// Describes why a run still waits in the queue of a dependency.
 pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
     let (not_before, at) = cluster.dependency_waits.waiting().get(path)?;
     let wait = cluster.dependency_waits.by_dependency().get(at)?;
@@ -117,7 +114,8 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
     })
 }
 
-/// Adds to the answer for `wait` what the updates and the failed children among these rows mean for it.
+/// Adds unfinished updates, planned restarts and moves, and failed children to the answer for `pando wait`. `rows` are
+/// the rows at and below `path`.
 pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], settled: &mut Settled) {
     const SHOWN: usize = 3;
     let updates: Vec<_> = updates_of(cluster, path).collect();

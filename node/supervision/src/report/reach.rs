@@ -12,7 +12,8 @@ use crate::state::queries::{is_temporary, runs_on};
 pub fn of_drain(cluster: &Cluster, node: &NodeName) -> Vec<Path> {
     let mut runs = cluster.nodes.get(node).map(|node| runs_on(node)).unwrap_or_default();
     runs.retain(|path| !cluster.is_job(path)); // A job finishes where it runs.
-    // The first member of a group takes along all that the later ones do, so each group is walked once.
+    // A group restart for an early member covers all that a restart for a later one does. In this order, each group is
+    // walked only once.
     runs.sort_by_cached_key(|path| (path.depth(), position(cluster, path)));
     let mut reached = BTreeSet::new();
     for path in runs {

@@ -15,12 +15,13 @@ pub fn declared(cluster: &Cluster) -> impl Iterator<Item = &ServiceRoute> {
     cluster.index.ports.services()
 }
 
-/// Whether only a node that knows the terms of services may serve this port.
+/// Whether the service on this port has terms, such as a list of allowed clients. Only a node that supports such terms
+/// may serve the port.
 pub fn has_binding_terms(cluster: &Cluster, port: u16) -> bool {
     cluster.index.ports.terms().any(|(other, _)| *other == port)
 }
 
-/// The [`routes`] with their terms.
+/// The [`routes`], together with the terms on which each service is served.
 pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
     let mut table = RoutingTable::new(routes(cluster, index));
     table.terms = cluster.index.ports.terms().cloned().collect();
@@ -30,7 +31,7 @@ pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
             let Body::Process(Process { phase: ProcessPhase::Assigned(run), spec, .. }) = &member.body else {
                 continue;
             };
-            // During a rolling update, an old worker may still expect the header.
+            // During a rolling update, an old worker may still expect the PROXY protocol header.
             if spec.proxy_protocol.is_some() {
                 table.terms.entry(port).or_default().needs_client_address = true;
             }
@@ -52,7 +53,7 @@ fn is_being_replaced(run: &Run) -> bool {
 }
 
 fn stop_time(run: &Run, spec: &ProcessSpec) -> Duration {
-    /// Clients must not wait for ever for a stop that has no limit.
+    /// The stop time that is assumed for an unlimited `shutdown`, so that clients do not wait forever.
     const ENDLESS_STOP: Duration = Duration::from_secs(300);
     let drain = spec.service.as_ref().map_or(Duration::ZERO, |service| service.drain);
     match run.stop.map_or(spec.shutdown, |(_, shutdown)| shutdown) {
@@ -62,7 +63,8 @@ fn stop_time(run: &Run, spec: &ProcessSpec) -> Duration {
     }
 }
 
-/// The routes of a state with this log index. This visits the workers of all services, and no other member.
+/// The routes of all services. `index` is the log index of the state. This visits the workers of all services, and no
+/// other member.
 pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
     let mut services: Vec<ServiceRoute> = declared(cluster).cloned().collect();
     if services.is_empty() {
@@ -76,7 +78,8 @@ pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
             Body::Process(_) | Body::Supervisor(_) => None,
         });
         let (sound, doubtful): (Vec<_>, Vec<_>) = runs.filter(|run| is_up(run)).partition(|run| is_sound(cluster, run));
-        // A worker that fails its check may still answer, which is better than no answer.
+        // If no worker is healthy, the others get the connections, because a worker that fails its check may still
+        // answer.
         let runs = if sound.is_empty() { doubtful } else { sound };
         service.workers = runs.iter().filter_map(|run| Some((run.incarnation, *positions.get(&run.node)?))).collect();
     }
@@ -86,8 +89,8 @@ pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
     ServiceRoutes { index, services, nodes: nodes.collect() }
 }
 
-/// The processes with ports at and below a path, or in all trees. If the path has none, it gives all its processes.
-/// Only the nodes know the numbers of automatic ports.
+/// Lists the processes with ports at and below `top`, or in all trees. If no process at or below `top` has ports, it
+/// lists all processes there. The numbers of automatic ports are missing, because only the nodes know them.
 pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
     let mut paths = match top {
         Some(top) => cluster.walk(top),

@@ -1,4 +1,4 @@
-//! What people see of planned work, and what the leader has to do for it.
+//! Reports on planned restarts and moves, and lists the files that the leader must ask nodes to fetch before a move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::state::turns::{
 /// Files that a node has to get before runs can move there.
 #[derive(Debug, Clone)]
 pub struct FileWish {
-    /// The node.
+    /// The node that must fetch the files.
     pub node: NodeName,
     /// The spec that names the files.
     pub spec: Arc<ProcessSpec>,
-    /// The runs that wait for them.
+    /// The runs that wait for the files.
     pub runs: Vec<(Path, Incarnation)>,
-    /// The failure that the state already has for all of these runs.
+    /// The error of the last failed fetch, as the state records it for all of these runs.
     pub problem: Option<String>,
 }
 
-/// Whether any run waits for its files at another node.
+/// Whether any run waits for its files to arrive at the node to which it will move.
 pub fn has_file_wishes(cluster: &Cluster) -> bool {
     !cluster.index.turns.fetching().is_empty()
 }
 
-/// All files that runs wait for at other nodes.
+/// Lists the files that must arrive at other nodes before runs can move there.
 pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
     let mut wishes: BTreeMap<_, FileWish> = BTreeMap::new();
     for path in cluster.index.turns.fetching() {
@@ -49,7 +49,8 @@ pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
     wishes.into_values().collect()
 }
 
-/// Why a run that is to restart or move keeps serving. It is `None` if the run only lacks room, or has no such plan.
+/// Describes why a run that should restart or move keeps serving. It is `None` if no restart or move is planned, or if
+/// the run only waits for free slots.
 pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
     let goal = match (run.wish(), run.destination()) {
         _ if is_drained(cluster, &run.node) && run.wish().is_none() => format!("leave {}, which is drained", run.node),

@@ -1,4 +1,4 @@
-//! What people see of the state: rows and verdicts. The story of one member stands in `explain`.
+//! The rows and verdicts that users see for members, nodes and events. `explain.rs` describes one member in detail.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::state::dependency_waits::DependencyStage;
 use crate::state::text::millis;
 use crate::versions::RULES_3;
 
-/// Endings in a row at the cap that make a child *looping*.
+/// A child is *looping* once this many of its runs have ended in a row with the backoff at its cap.
 pub const LOOPING: u32 = 3;
 
 /// The rows at and below `from`, or of every tree, in tree order.
@@ -37,7 +37,7 @@ pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
     rows
 }
 
-/// The first row of each tree.
+/// The row of each tree's root.
 pub fn roots(cluster: &Cluster) -> Vec<TreeRow> {
     root_paths(cluster).filter_map(|root| subtree(cluster, root, Detail::Sums).into_iter().next()).collect()
 }
@@ -46,16 +46,17 @@ fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     cluster.members.keys().filter(|path| !path.as_str()[1..].contains('/'))
 }
 
-/// The rows of one subtree. The sums of supervisors are made on the way up, so that a tree is walked once.
+/// The rows of one subtree. A supervisor's totals are added up from its children's rows, so the tree is walked only
+/// once.
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
     subtree(cluster, root, Detail::Rows)
 }
 
-/// What a report needs of the members below its first row.
+/// Whether a report needs the rows of all members, or only the totals in its first row.
 #[derive(Clone, Copy, PartialEq)]
 enum Detail {
     Rows,
-    /// Their rows may be left out.
+    /// Only the totals are needed, so the rows below the first may be left out.
     Sums,
 }
 
@@ -73,8 +74,8 @@ fn add_subtree(cluster: &Cluster, root: &Path, detail: Detail, rows: &mut Vec<Tr
     }
 }
 
-/// Adds the rows below the member whose row is the last one, and puts their sums into that row. Returns a sentence
-/// about the first job below that has failed.
+/// Appends the rows below `member`, whose own row must be the last in `rows`, and puts their totals into that row.
+/// Returns a sentence about the first job below it that has failed.
 fn add_below(
     cluster: &Cluster,
     member: &Member,
@@ -87,7 +88,7 @@ fn add_below(
     if detail == Detail::Rows {
         rows.reserve(supervisor.children.len());
     }
-    // Thousands of siblings may wait for the same thing. They copy the row of the first one.
+    // Thousands of siblings may wait for a node for the same reason. They copy the row of the first such sibling.
     let mut model: Option<(PlacementWait<'_>, usize)> = None;
     let workers = workers(cluster, &rows[own].path, supervisor.children.len());
     for id in supervisor.children.iter() {
@@ -146,7 +147,8 @@ fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&
     workers
 }
 
-/// Everything of its own that decides the state and the reason of a process that waits for room.
+/// The properties that decide the state and the wait reason of a process that waits for free slots. Siblings with equal
+/// properties can share a row.
 #[derive(PartialEq)]
 struct PlacementWait<'a> {
     reason: Option<&'a str>,
@@ -166,7 +168,7 @@ impl<'a> PlacementWait<'a> {
             && spec.job.is_none()
             && !spec.on_every_node;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
-        // The newer rules work the reason out when it is asked for.
+        // From version 3 on, the report computes the reason, so the stored text does not matter.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
         Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
     }
@@ -177,7 +179,7 @@ struct SubtreeTotals {
     alive: u32,
     configured: u32,
     rate: u32,
-    /// The verdict below that matters most.
+    /// The most severe verdict below the supervisor.
     worst: Option<Verdict>,
     failed_job: Option<String>,
 }
@@ -187,14 +189,15 @@ impl SubtreeTotals {
         self.alive += row.alive;
         self.configured += row.configured;
         self.rate += restart_rate;
-        // What is down on purpose says nothing about its supervisor. A failed child only makes it short.
+        // A child that is down on purpose does not affect its supervisor's verdict. A failed child only makes it
+        // `Short`.
         if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined | Verdict::Failed) {
             self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
         }
     }
 }
 
-/// The lower, the more it matters to whoever looks at the whole.
+/// Orders verdicts by severity. A lower number is more severe.
 fn rank(verdict: Verdict) -> u8 {
     match verdict {
         Verdict::Failed => 0,
@@ -263,7 +266,8 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
     row
 }
 
-/// Whether its tree is short without this member. Nobody has asked for a quarantine that Pando has imposed itself.
+/// Whether this member counts among the children that should be ready. A child that Pando itself has quarantined still
+/// counts, because no operator asked for that.
 fn is_missed(cluster: &Cluster, path: &Path, member: &Member) -> bool {
     match member.conviction().and(path.parent()) {
         Some(parent) => !member.removed && is_meant_to_run(cluster, &parent),
@@ -275,7 +279,7 @@ fn mailbox_depth(mailbox: &Mailbox) -> MailboxDepth {
     MailboxDepth { waiting: mailbox.waiting(), in_flight: mailbox.in_flight(), dead: mailbox.dead.len() as u64 }
 }
 
-/// The verdict on a member by itself: all there is to say of a process.
+/// The verdict on a member without regard to its children. For a process, this is the whole verdict.
 fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
     match row.state {
         State::Failed => Verdict::Failed,
@@ -290,14 +294,15 @@ fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
     }
 }
 
-/// Whether a member is pinned at the cap of its backoff. A run of `reset_after` ends that: the next delay is the base again.
+/// Whether a member keeps restarting with its backoff at the cap. That ends once a run has lasted for `reset_after`,
+/// because the backoff then starts over.
 fn is_looping(member: &Member, row: &TreeRow) -> bool {
     let healthy_for = row.uptime_ms.filter(|_| row.state == State::Running).map(Duration::from_millis);
     member.at_cap >= LOOPING && healthy_for.is_none_or(|healthy| healthy < member.backoff.reset_after)
 }
 
-/// Whether a member should run: it does unless it, or a supervisor above it, is being removed, was stopped on purpose, or has
-/// finished.
+/// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose
+/// or has finished.
 pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let is_over =
@@ -306,7 +311,7 @@ pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }
 
-/// What a member does.
+/// The state that the row of a member shows.
 pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
     if let Some(pending) = pending_for(cluster, path) {
         return if pending.waits_for.is_some() { State::Waiting } else { State::BackingOff };
@@ -377,7 +382,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         _ => None,
     };
     let is_missing = |row: &&TreeRow| match row.state {
-        // Nobody waits for the runs of a cron job, unless a new spec makes it a plain job.
+        // `pando wait` does not wait for the runs of a cron job, unless a new spec makes it a plain job.
         _ if cluster.stays_cron_job(&row.path) => false,
         State::Running => row.alive == 0 && cluster.is_job(&row.path),
         State::Finished => false,
@@ -459,7 +464,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
     cluster.nodes.iter().map(row).collect()
 }
 
-/// An event as people see it.
+/// Converts an event into the row that clients get.
 pub fn event_row(event: &Event) -> EventRow {
     let Event { number, at, wall, path, node, kind, by, .. } = event;
     EventRow {

@@ -28,14 +28,14 @@ use crate::state::turns::{awaited_files, own_obstacle};
 use crate::tree::stopping::first_to_stop;
 use crate::versions::RULES_3;
 
-/// Answers that one report computes once for a whole group instead of once for each run.
+/// Caches the reasons for waiting during one report, so that they are computed once for a group and not for each run.
 #[derive(Default)]
 pub(crate) struct WaitReasons {
-    /// Why children and groups have no place.
+    /// Why children and groups cannot be placed.
     pub reasons: Reasons,
-    /// Why a node cannot take those that stay together.
+    /// For each colocated supervisor, why each node cannot take its children.
     together: BTreeMap<Path, BTreeMap<NodeName, String>>,
-    /// What others miss where a run would have room on its own.
+    /// For each supervisor whose children move together, what holds up the move if a single run would fit elsewhere.
     others: BTreeMap<Path, String>,
     /// The child that each supervisor is stopping now.
     going_down: BTreeMap<Path, Option<Path>>,
@@ -52,7 +52,8 @@ impl WaitReasons {
         self.together.entry(by).or_insert_with(ask).clone()
     }
 
-    /// The member that must stop before this one is asked to; `None` if this one keeps running.
+    /// The member that must stop before the member at `path` is asked to stop. It is `None` if no stop is pending for
+    /// `path`, or if `path` is the next to stop.
     pub fn stops_before(&mut self, cluster: &Cluster, path: &Path) -> Option<Path> {
         upwards(path).find_map(|at| {
             let above = at.parent()?;
@@ -63,7 +64,8 @@ impl WaitReasons {
     }
 }
 
-/// What a run on a drained node waits for; `None` where it waits for nothing.
+/// Describes what a run waits for before it restarts, moves or leaves a drained node. It is `None` if the run waits for
+/// nothing.
 pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut WaitReasons) -> Option<String> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     if let Some(obstacle) = what_a_turn_waits_for(cluster, path, run) {
@@ -84,7 +86,7 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
     Some(format!("room to leave {}, which is drained: {reason}", run.node))
 }
 
-/// What those miss that have to go along with a run which would have room on its own.
+/// Describes what holds up the children that must move together with a run that would fit on another node by itself.
 fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
     let MovePlan { mut needing, unstarted, leaving } = moving_with(cluster, path);
     let obstacle = |with: &Path| own_obstacle(cluster, with).or_else(|| awaited_files(cluster, with));
@@ -124,7 +126,8 @@ pub(crate) struct Reasons {
 }
 
 impl Reasons {
-    /// Why the member at `path`, or the group that it starts with, has no place now. `stored` is the reason in the state.
+    /// Why the member at `path`, or the group that it starts with, cannot be placed now. `stored` is the reason in the
+    /// state, which is returned during a delay and before version 3.
     pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
         let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
         let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
@@ -156,7 +159,7 @@ impl Reasons {
     }
 }
 
-/// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
+/// Describes what a member waits for, if anything. `missing` caches the reasons that this report has already computed.
 pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReasons) -> Option<String> {
     let now = cluster.head.now;
     if let Some(pending) = pending_for(cluster, path) {
@@ -172,7 +175,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     match &member.body {
         Body::Process(Process { phase, .. }) => match phase {
             ProcessPhase::Down(_) => turn(cluster, path),
-            ProcessPhase::Pending(_) => None, // Said above.
+            ProcessPhase::Pending(_) => None, // `pending_for` has handled this case above.
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => Some(return_of(cluster, run)),
             ProcessPhase::Assigned(run) if run.stopping.is_some() => {
                 Some(format!("its old run on {} has not ended yet", run.node))
@@ -205,7 +208,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     }
 }
 
-/// What waits for places at `path`: the member itself, or its group where the member comes with that.
+/// The placement request that a member waits on: its own, or its group's if the member starts with that group.
 pub(crate) fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
     let with_group = || path.parent().filter(|_| is_startable(cluster, path)).and_then(|at| cluster.pending_at(&at));
     cluster.pending_at(path).or_else(with_group)
@@ -240,7 +243,7 @@ pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
     }
 }
 
-/// What a stop waits for.
+/// Describes which child a stopping supervisor or a restarting group waits for.
 fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
     next_to_stop(cluster, path).map(|child| format!("{child} stops"))
 }

@@ -1,13 +1,15 @@
-//! `after`: a run starts only while its dependencies are ready. See `docs/supervision.md#dependencies`.
+//! The key `after`: a run starts only while its dependencies are ready. See `docs/supervision.md#dependencies`.
+//!
+//! Each dependency has a queue of the runs that wait for it. When it becomes ready, one run starts first as a trial.
 //!
 //! ```text
-//!   dependency is down ──► it is ready: one scout starts ──► the scout stays up: the others follow in steps
+//!   dependency is down ──► it is ready: one trial start ──► that run stays up: the others follow in steps
 //!                                ▲                                   │
 //!                                └────────── a child crashes ────────┘
 //! ```
 //!
-//! A waiting run is assigned to its node like any other, so it keeps its slots and its working folder. Its runner learns about
-//! it only when it has passed the gate.
+//! A waiting run is assigned to its node like any other, so it keeps its slots and its working folder. Its runner
+//! learns about the run only when the wait is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,16 +25,19 @@ use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_6, RULES_8};
 
-/// A scout must run for so long. A child without a probe is ready at once, even if it then fails to connect.
+/// A trial start succeeds once its run has been up for this long and is ready. Readiness alone is not enough, because a
+/// child without a readiness check is ready at once, even if it then fails to connect.
 const TRIAL_START_RUNS: Duration = Duration::from_secs(1);
-/// The others wait for a scout at most so long. This is more than the default time in which a child must be ready.
+/// The longest time for which the queue waits for a trial start to become ready. It exceeds the default of
+/// `ready.within`.
 const TRIAL_START_LIMIT: Duration = Duration::from_secs(15);
-/// The time between two starts after the scout.
+/// The time between two starts after a trial start has succeeded.
 const SPACING: Duration = Duration::from_millis(100);
-/// A longer line lets one child start for each so many that wait. 10,000 children then need half a minute.
+/// A long queue starts children in batches, with one child for each `LONG_LINE` children that wait. 10,000 children
+/// then need half a minute.
 const LONG_LINE: usize = 50;
 
-/// Lets the runs start that may do so now that these members have changed.
+/// Updates the dependency waits that involve the changed members, and releases the runs that may start now.
 pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
     let mut dispatcher = Dispatcher { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
     for path in changed {
@@ -41,7 +46,8 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         let related = upwards(path).chain(cluster.dependencies(path));
         dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
     }
-    // A trial start may no longer name its dependency: it has passed that job, or it has a new spec.
+    // The child of a trial start may no longer list the dependency: it has passed that job, or it has a new spec. So
+    // the loop above can miss its wait.
     let cluster = &dispatcher.change.cluster;
     if cluster.follows(RULES_8) {
         for (at, wait) in cluster.dependency_waits.by_dependency() {
@@ -60,12 +66,13 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
     }
 }
 
-/// Says why no budget pays for the crash of this run, if a dependency is the likely cause.
+/// If a dependency is the likely cause of this run's crash, returns the text that explains why no budget is charged.
 pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(format!("nobody: its dependency {missing} is not ready"));
     }
-    // Children often notice an outage before Pando does. Only the first of them pays, and then each scout that fails.
+    // Children often crash from an outage before Pando notices it. Only the first crash is charged, and then each trial
+    // start that fails.
     let Stage::Ready { at: started, .. } = run.stage else { return None };
     let began_later =
         |needed: &Path| cluster.dependency_waits.by_dependency().get(needed).is_some_and(|wait| wait.since > started);
@@ -75,7 +82,7 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
 
 struct Dispatcher<'t, 'c> {
     change: &'t mut Transition<'c>,
-    /// Thousands of children may ask about the same dependency.
+    /// Caches whether each dependency is available, because thousands of children may share one.
     available: BTreeMap<Path, bool>,
     to_advance: BTreeSet<Path>,
 }
@@ -89,7 +96,7 @@ impl Dispatcher<'_, '_> {
         self.change.cluster.dependencies(child).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    /// Puts a child into the line in which it belongs, if any.
+    /// Puts a waiting child into the queue of the dependency that it must wait for, or releases it if there is none.
     fn sort_in(&mut self, child: &Path) {
         let (now, former) = (self.change.now(), self.change.cluster.records().dependency_waits.leave(child));
         self.to_advance.extend(former.iter().map(|(_, wait)| wait.clone()));
@@ -103,13 +110,15 @@ impl Dispatcher<'_, '_> {
         let wait = dependency_waits.open(&at, now);
         wait.is_proven &= !has_crashed;
         if wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some() {
-            wait.opens = not_before.min(now + TRIAL_START_RUNS); // The next scout must not skip the backoff.
+            // The next trial start must not skip the backoff.
+            wait.opens = not_before.min(now + TRIAL_START_RUNS);
         }
         dependency_waits.join(child.clone(), not_before, at.clone());
         self.to_advance.insert(at);
     }
 
-    /// Lets the next children through a gate. Returns when to look again, unless only a change of a member can help.
+    /// Releases the next children that wait for the dependency `at`. Returns when to check again, or `None` if only a
+    /// change of a member can release more.
     fn advance(&mut self, at: &Path, wait: &mut DependencyWait) -> Option<Duration> {
         let now = self.change.now();
         if !self.is_available(at) {
@@ -138,7 +147,8 @@ impl Dispatcher<'_, '_> {
                 continue;
             }
             self.let_pass(&child);
-            // A new version may be broken itself, and the old ones must not wait for it.
+            // A child with an unproven new version makes no trial start. It may be broken itself, and children of the
+            // old version must not wait for it.
             if !wait.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
                 wait.trial_start = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
             } else if batch > 1 {
@@ -163,7 +173,8 @@ impl Dispatcher<'_, '_> {
     }
 }
 
-/// A scout that hung in its last run may be broken itself. It does not hold up a child that did not hang.
+/// Finds a waiting child to take over the trial start, if the child on trial hung in its last run and is not healthy
+/// yet. That child may be broken itself, so it must not hold up a child that did not hang.
 fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
     let (trial_start, ..) = wait.trial_start.as_ref().filter(|_| cluster.follows(RULES_6))?;
@@ -173,7 +184,8 @@ fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Op
     cluster.dependency_waits.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
 }
 
-/// When the others may follow the scout. It is `None` if there is no scout, or if its run has ended.
+/// The time at which the waiting children may follow the trial start. It is `None` if there is no trial start, or if
+/// its run is stopping or has ended.
 fn trial_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
     let (trial_start, incarnation, since) = wait.trial_start.as_ref()?;
     let run = cluster.run(trial_start).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;

@@ -1,4 +1,4 @@
-//! What differs between a spec and what there is: for `diff`, `--dry-run`, and to see that nothing does.
+//! Compares a spec with the running tree. The result serves `pando diff`, `--dry-run` and the apply itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +24,8 @@ const CONVERSION: &str = "count";
 /// The keys that not every node can enforce.
 const ENFORCED: [&str; 7] = ["memory", "cpu", "processes", "open_files", "user", "group", "image"];
 
-/// Compares a spec with its tree, in tree order, and plans its rolling updates.
-/// It does not know yet which of the changed children have to move.
+/// Compares a spec with its tree, and plans its rolling updates. The differences are in tree order. They do not yet
+/// show which of the changed children have to move.
 pub(crate) fn compare(
     cluster: &Cluster,
     spec: &TreeSpec,
@@ -50,7 +50,7 @@ pub(crate) fn compare(
         postpone_additions(cluster, &root, &mut found);
     }
     let plan = plan_rollouts(cluster, spec, origin, &mut found);
-    // A child that an operator has stopped only gets the new spec.
+    // A child that an operator has stopped gets the new spec, but is not restarted.
     for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Restarted && one.keys != [CONVERSION]) {
         if cluster.follows(RULES_7) && is_held_or_removed(cluster, &one.path) {
             one.what = DifferenceKind::Changed;
@@ -88,7 +88,7 @@ fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejec
     Ok(())
 }
 
-/// Adds the changes of `update`, `after` and `when_spent`. None of them restarts a process.
+/// Adds the changes of `mailbox.schedule`, `update`, `after` and `when_spent`. None of them restarts a process.
 fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Difference>) {
     let (old, new) = (&current.policies, &spec.policies);
     let paths = std::iter::once(Path::root(&spec.name)).chain(spec.children().into_iter().map(|(path, _)| path));
@@ -127,7 +127,7 @@ fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) 
     };
     let earlier = within(&cluster.index.removed, root).find(|path| runs(path) && !added.contains(path));
     for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Added || converts(one)) {
-        // More workers for a running pool cannot be an earlier child under a new name.
+        // New workers of a running pool cannot be a renamed child, so they do not wait for earlier removals.
         let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
         let scales_up = parent.is_some_and(|parent| parent.is_pool && parent.is_up());
         one.waits_for = now.as_ref().or(earlier.filter(|_| !scales_up)).cloned();
@@ -219,7 +219,7 @@ fn compare_supervisor(
     Ok(())
 }
 
-/// A process becomes a pool, or a pool becomes a process.
+/// Adds the differences for a process that becomes a pool, or a pool that becomes a process.
 fn compare_conversion(
     cluster: &Cluster,
     path: &Path,
@@ -228,7 +228,7 @@ fn compare_conversion(
     found: &mut Vec<Difference>,
 ) -> Result<(), Rejection> {
     if cluster.child_spec(path) == Some(child) {
-        return Ok(()); // It is under way.
+        return Ok(()); // The conversion is already under way.
     }
     let old = cluster.walk(path);
     old.iter().try_for_each(|old| refuse_to_strand(cluster, old, spec))?;
@@ -321,7 +321,7 @@ fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<Str
     push_if(keys, known.colocate != *colocate, "colocate");
 }
 
-/// Notes a changed order of the children, and returns those that the spec leaves out.
+/// Adds the key `children` if the order of the children has changed. Returns the children that the spec leaves out.
 fn compare_children<'k>(known: &'k Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) -> Vec<&'k ChildId> {
     let wanted = || spec.children.iter().map(|child| &child.id);
     if known.children.iter().eq(wanted()) {
@@ -445,20 +445,21 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("files" | "parameters" | "env_file" | "mounts", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
         ("port" | "ports" | "umask", _) => true,
-        // A server either expects the header or does not, from its start on.
+        // A server cannot begin or cease to expect the PROXY protocol header while it runs.
         ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.
         ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
         _ if !cluster.follows(RULES_4) => true,
-        // A child that waits to start has no process to spare, and it should not wait out its backoff.
+        // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
-        // These keys decided that the child stays down.
+        // These keys decided that the child stays down, so a change to them gives it another try.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,
         ("place" | "slots", _) => known.reservation.is_some(),
-        // Before a process is ready, its runner can only exchange one probe for another.
+        // While a process is not ready yet, its runner can only replace one `exec` check with another. Any other change
+        // of `ready` needs a restart.
         ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => {
             !matches!((&known.spec.ready, &spec.ready), (Ready::Exec { .. }, Ready::Exec { .. }))
         }
@@ -471,7 +472,7 @@ pub(crate) fn affects_placement(keys: &[String]) -> bool {
 }
 
 impl Compared {
-    /// The keys in which two specs differ.
+    /// The keys in which two specs differ. The result for the last pair of specs is cached.
     pub fn keys(&mut self, known: &Arc<ProcessSpec>, spec: &Arc<ProcessSpec>) -> Vec<String> {
         if !self.specs.as_ref().is_some_and(|[old, new]| Arc::ptr_eq(old, known) && Arc::ptr_eq(new, spec)) {
             self.specs = Some([known.clone(), spec.clone()]);

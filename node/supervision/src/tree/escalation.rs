@@ -1,4 +1,5 @@
-//! Restart intensity: a supervisor pays for a crash or escalates, and its parent decides what follows.
+//! Restart budgets. A supervisor charges each crash to its budget. If the budget is spent, the supervisor escalates: it
+//! stops its children and fails, and its parent decides what follows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,22 +20,23 @@ use crate::state::transition::Transition;
 use crate::tree::isolation::hold_down;
 use crate::tree::strategies::{group_decision, is_paid_for};
 
-/// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
-/// and a history keep a hundred such records.
+/// The number of earlier crashes that the history entry of an escalation keeps. It keeps the newest ones. The limit
+/// bounds the state, because a budget may count a thousand crashes and a history may hold a hundred entries.
 pub const EARLIER_KEPT: usize = 20;
 
 /// Why a supervisor fails.
 pub(crate) struct Escalation {
-    /// `6 crashes in 10 s`.
+    /// A summary such as `6 crashes in 10 s`.
     pub message: String,
-    /// The last of them.
+    /// The crash that exceeded the budget.
     pub cause: Arc<CauseChain>,
-    /// The ones before it.
+    /// The earlier crashes in the budget's window.
     pub earlier: Vec<Arc<CauseChain>>,
 }
 
 impl Transition<'_> {
-    /// Charges a crash of `child` to the budget of `supervisor`. `Ok` says who paid; `Err` is the cause of the escalation.
+    /// Charges a crash of `child` to the budget of `supervisor`. Returns a text for the history that names the budget,
+    /// or the reason to escalate if the budget is spent.
     pub fn charge(&mut self, supervisor: &Path, child: &Path, cause: Arc<CauseChain>) -> Result<String, Escalation> {
         let at = self.now();
         let owner = self.supervisor(supervisor);
@@ -45,13 +47,14 @@ impl Transition<'_> {
             Budget::Unlimited => Ok(format!("budget of {supervisor}: unlimited")),
             Budget::Spent { crashes, within } => {
                 let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
-                earlier.pop(); // The last is the cause itself.
+                earlier.pop(); // The last crash is `cause` itself.
                 Err(Escalation { message: crashes_in(&self.cluster, crashes, within), cause, earlier })
             }
         }
     }
 
-    /// Takes the delay before the next restart of a member, and counts that restart by what ended the member.
+    /// Returns the delay before the next restart of a member, and advances its backoff. It also counts the restart
+    /// under the class of `cause`.
     pub fn next_delay(&mut self, path: &Path, cause: &CauseChain) -> Duration {
         let now = self.now();
         let salt = self.cluster.head.next_incarnation;
@@ -60,7 +63,8 @@ impl Transition<'_> {
         member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
         member.delays = member.delays.saturating_add(1);
         member.unpaid = 0;
-        // Of several levels about itself (its own budget is spent, too) the innermost is the ending.
+        // The chain has several levels for this member if its own budget is spent too. The innermost of them tells how
+        // the run ended.
         if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
             *member.restarts.entry(own.class).or_default() += 1;
         }
@@ -68,7 +72,7 @@ impl Transition<'_> {
         wait
     }
 
-    /// A supervisor's budget is spent (or a rule says so): it stops its children and then fails.
+    /// Makes a supervisor stop its children and then fail, because its budget is spent or a rule demands it.
     pub fn escalate(&mut self, path: &Path, escalation: Escalation) {
         let Escalation { message, cause, mut earlier } = escalation;
         earlier.drain(..earlier.len().saturating_sub(EARLIER_KEPT));
@@ -79,14 +83,16 @@ impl Transition<'_> {
         };
         let text = format!("{path} escalates: {outer}");
         self.event(EventKind::Escalated, Some(path), None, text);
-        // Here and not where it is restarted: a root is not, nor is one that is temporary.
+        // The escalation is counted here and not at the restart, because a root or a temporary supervisor is never
+        // restarted.
         *self.member(path).endings.entry(CauseClass::Escalated).or_default() += 1;
         let payer = "its own budget is spent".to_owned();
         self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall()) });
         self.stop_supervisor(path, Then::Fail(outer));
     }
 
-    /// A supervisor has failed and everything below it is down: its own supervisor decides.
+    /// Handles a supervisor that has failed and whose children are all down. Its parent restarts it or leaves it down.
+    /// A failed root waits for an operator.
     pub fn failed(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
         let Some(parent) = path.parent() else {
             self.release_reservations_below(path);
@@ -106,7 +112,8 @@ impl Transition<'_> {
         self.restart_supervisor(path, &parent, cause, was_up);
     }
 
-    /// A child ended for good by itself: ends its supervisor with it where that one's `auto_shutdown` says so.
+    /// Handles a child that has ended by itself and will not restart. If the child is significant, its supervisor may
+    /// end too, as the key `auto_shutdown` demands.
     pub fn significant_ended(&mut self, child: &Path) {
         let Some(path) = child.parent() else { return };
         if !self.member(child).significant || !self.supervisor(&path).is_up() {
@@ -114,7 +121,7 @@ impl Transition<'_> {
         }
         let supervisor = self.supervisor(&path);
         let (auto, children) = (supervisor.auto_shutdown, supervisor.children.clone());
-        // One that a new spec took out counts no more, though its process may still be stopping.
+        // A child that a new spec has removed no longer counts, even if its process is still stopping.
         let counts = |member: &Member| member.significant && !member.removed;
 
         let is_over = match auto {
@@ -132,7 +139,7 @@ impl Transition<'_> {
         }
     }
 
-    /// A supervisor ended with its significant children: like a process that exited normally.
+    /// Handles a supervisor that has ended through `auto_shutdown`. It is treated like a process that exited normally.
     pub fn ended(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
         self.event(EventKind::SupervisorEnded, Some(path), None, format!("{path} ended: {cause}"));
         match (path.parent(), self.member(path).restart) {

@@ -32,7 +32,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Puts a pool in the place of a process that has ended, or the other way round. History, mailbox and hold stay.
+    /// Replaces a process that has ended with a pool, or a pool with a process. The member keeps its history and its
+    /// mailbox, and stays stopped if an operator has stopped it.
     pub fn finish_conversion(&mut self, path: &Path, former: Member) {
         let Some(child) = self.cluster.child_spec(path).cloned() else { return };
         let member = Member { removed: false, handover: Some(Handover::Postponed), body: new_body(&child), ..former };

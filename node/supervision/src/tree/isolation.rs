@@ -11,7 +11,7 @@ use crate::state::cluster::{DownReason, Member, Supervisor};
 use crate::state::queries::is_startable;
 use crate::state::transition::Transition;
 
-/// Keeps a member down as failed. Nothing at or below it may still run.
+/// Marks a member as failed and leaves it down. The caller must ensure that nothing runs at or below it.
 pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<CauseChain>) {
     let decision = "stays down as failed; its siblings keep running".into();
     change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
@@ -41,7 +41,7 @@ pub(crate) fn retry_failed_below(change: &mut Transition<'_>, top: &Path) -> Vec
     started.into_iter().map(|path| Difference::new(path, DifferenceKind::Started)).collect()
 }
 
-/// Starts a member if it waits only for its supervisor, and that supervisor is up.
+/// Starts a member that is down only because of its supervisor, if that supervisor is up.
 pub(super) fn start_if_wanted(change: &mut Transition<'_>, path: &Path) {
     let parent = path.parent().and_then(|parent| change.cluster.supervisor(&parent));
     if parent.is_some_and(Supervisor::is_up) && is_startable(&change.cluster, path) {

@@ -1,7 +1,7 @@
-//! When a job starts. `endings/jobs.rs` says what follows when a run ends. See `docs/jobs.md`.
+//! Decides when a job starts. `endings/jobs.rs` handles the end of a run. See `docs/jobs.md`.
 //!
 //! ```text
-//!             its time, its supervisor starts, or `job run`            a node has room
+//!             its time, its supervisor starts, or `job run`            a node has slots
 //!   Down ─────────────────────────────────────────────────► Pending ─────────────────► Assigned
 //!    ▲                                                         ▲───────── a retry ────────┤
 //!    └──────────────────────────── success, or no retry is left ──────────────────────────┘
@@ -28,12 +28,13 @@ use crate::state::transition::Transition;
 use crate::tree::operators::known;
 
 impl Transition<'_> {
-    /// The state of the job at `path`, to be changed.
+    /// Gives mutable access to the state of the job at `path`, and creates that state if it is missing.
     pub fn job(&mut self, path: &Path) -> &mut JobState {
         self.process(path).job.get_or_insert_default()
     }
 
-    /// Starts a process that is down, not before `after` from now. A cron job only begins to wait for its next time.
+    /// Starts a process that is down, after a delay of at least `after`. A cron job only begins to wait for its next
+    /// scheduled time.
     pub fn start_process(&mut self, path: &Path, after: Duration) {
         if self.cluster.is_cron_job(path) {
             self.drop_occasion(path);
@@ -45,7 +46,8 @@ impl Transition<'_> {
         }
     }
 
-    /// If a stop has come between a time and its run or retry, that must not go unnoticed.
+    /// Drops the run or retry of a cron job that a stop has prevented. A scheduled run counts as skipped, and a retry
+    /// as failed, so that users notice the gap.
     fn drop_occasion(&mut self, path: &Path) {
         match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
             Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
@@ -56,7 +58,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes a job a problem until a run succeeds. `time` is the time of its schedule for which it ran.
+    /// Records that a job has failed. It is reported as a problem until a run succeeds. `time` is the scheduled time of
+    /// the failed run, if it had one.
     pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
         let job = self.job(path);
         (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
@@ -69,7 +72,7 @@ impl Transition<'_> {
         self.wait_for_node(path, after);
     }
 
-    /// A time of a job's schedule has come.
+    /// Starts a cron job for the scheduled time `time`. If the job cannot start now, that time counts as skipped.
     pub fn job_is_due(&mut self, path: &Path, time: u64) {
         self.count_work(CHILD);
         if !self.cluster.is_job(path) || is_held_or_removed(&self.cluster, path) || self.job(path).paused {
@@ -87,7 +90,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Does what an operator asks of a job.
+    /// Runs, pauses or resumes a job at an operator's request.
     pub fn change_job(&mut self, path: &Path, action: JobAction) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
         let refusal = |why: String| Err(Rejection::WrongState { path: path.clone(), why });
@@ -131,7 +134,7 @@ impl Transition<'_> {
         self.cluster.records().timers.insert((deadline, path.clone()));
     }
 
-    /// Takes the timeout of a run away. Returns whether there was one.
+    /// Cancels the timeout of a job's run. Returns whether there was one.
     pub fn cancel_timeout(&mut self, path: &Path) -> bool {
         let deadline = self.cluster.process(path).and_then(|process| process.job.as_ref()?.deadline);
         let Some(deadline) = deadline else { return false };
@@ -140,15 +143,15 @@ impl Transition<'_> {
         true
     }
 
-    /// The timer of a run is due.
+    /// Stops the run of a job whose timeout has expired.
     pub fn time_out(&mut self, path: &Path) {
         if self.cancel_timeout(path) {
             self.stop_run(path, StopReason::Timeout);
         }
     }
 
-    /// Prepares a process for a spec with which it becomes another kind of job, or begins or ceases to be one. What it was
-    /// about to run for is void then.
+    /// Prepares a process for a spec that changes its kind: ordinary process, plain job or cron job. This cancels the
+    /// timeout and any pending run or retry.
     pub fn change_job_kind(&mut self, path: &Path, new: &ProcessSpec) {
         if self.cluster.process(path).is_none_or(|process| job_kind(&process.spec) == job_kind(new)) {
             return;
@@ -162,7 +165,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes the schedules of a tree's jobs those of its spec. A schedule keeps its position unless its times change.
+    /// Replaces the cron schedules of a tree's jobs with those in its spec. A schedule keeps its position unless its
+    /// expression or time zone changes.
     pub fn put_job_schedules(&mut self, root: &Path, tree: Option<&TreeSpec>) {
         let mut old: BTreeMap<Path, (ScheduleId, Arc<Schedule>)> = self
             .cluster
@@ -186,7 +190,8 @@ impl Transition<'_> {
             let schedule = Schedule { spec: spec.clone(), position, last: None, lacks_room: false };
             self.cluster.records().timetable.insert(id, Arc::new(schedule));
         }
-        // A later schedule must not begin paused.
+        // These jobs have lost their schedule. Clear the pause, so that a schedule that is added later does not begin
+        // paused.
         for path in old.keys() {
             if self.cluster.process(path).is_some_and(|process| process.job.is_some()) {
                 let job = self.job(path);
@@ -208,7 +213,7 @@ fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
     }
 }
 
-/// `None` for a process that is no job, and otherwise whether it has a schedule.
+/// Returns `None` if the process is not a job, and otherwise whether the job has a schedule.
 fn job_kind(spec: &ProcessSpec) -> Option<bool> {
     spec.job.as_ref().map(|job| job.schedule.is_some())
 }
@@ -221,7 +226,7 @@ pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
     new.cron().is_none() && (old.cron().is_some() || !is_same)
 }
 
-/// Whether a new spec starts a process afresh. It is `None` unless one of the two specs is that of a job.
+/// Whether a new spec restarts a job. It is `None` if neither the old nor the new spec describes a job.
 pub(crate) fn restarts_job(known: &Process, new: &ProcessSpec, now: Duration) -> Option<bool> {
     let awaits_retry = known.occasion().is_some_and(|occasion| occasion.failures > 0)
         && matches!(&known.phase, ProcessPhase::Pending(pending) if pending.not_before > now);

@@ -1,4 +1,4 @@
-//! What operators say to a running tree: start, stop, restart.
+//! The commands with which operators start, stop, quarantine and restart the members of a tree.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::tree::rollouts::review_updates_below;
 use crate::versions::{RULES_4, RULES_7};
 
 impl Transition<'_> {
-    /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
+    /// Starts a member that was stopped by an operator or an `on_exit` rule, or that has ended. If the member is up,
+    /// this starts the failed members below it.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
         self.reindex_below(path);
@@ -94,7 +95,8 @@ impl Transition<'_> {
                     self.stop_supervisor(path, Then::Down(DownReason::Held));
                 }
                 SupervisorPhase::Down(reason) => *reason = DownReason::Held,
-                SupervisorPhase::Stopping { .. } | SupervisorPhase::Failed(_) => {} // `held` decides when all are down.
+                // A supervisor that is stopping checks its `hold` once all its children are down.
+                SupervisorPhase::Stopping { .. } | SupervisorPhase::Failed(_) => {}
             },
         }
         self.event(EventKind::MemberStopped, Some(path), None, format!("{path} was stopped by an operator"));
@@ -116,7 +118,7 @@ impl Transition<'_> {
         Ok(differences)
     }
 
-    /// Stops and starts a member, with an empty budget and base backoff.
+    /// Stops and starts a member. It also clears the member's crashes from the budget and resets its backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
         if self.cluster.is_cron_job(path) {
@@ -139,7 +141,8 @@ impl Transition<'_> {
         Ok(vec![start_difference(&self.cluster, path, DifferenceKind::Restarted)])
     }
 
-    /// Lets the workers that serve wait for their turn, if `path` is a pool with `update` or one of its workers.
+    /// Begins a rolling restart if `path` is a pool with the key `update`, or one of its workers. Healthy workers wait
+    /// for their turn, and the others restart at once. Returns `None` if no rolling restart applies.
     fn restart_in_turn(&mut self, path: &Path) -> Option<Vec<Difference>> {
         let cluster = &*self.cluster;
         let pool = turn_taker(cluster, path);
@@ -189,7 +192,8 @@ impl Transition<'_> {
                 SupervisorPhase::Delayed { .. } => self.start(path),
             },
         }
-        self.end_delay_of_group(path); // Last: what is stopped here gives its own delay to the group that takes it down.
+        // This comes last, because a member that is stopped above passes its remaining delay on to a restarting group.
+        self.end_delay_of_group(path);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Returns a tree to one of its kept specs.
+//! Reverts a tree to an earlier spec from its history.
 
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::mail::Leftover;
@@ -13,9 +13,9 @@ use crate::tree::specs::SpecOrigin;
 /// The sizes that pools have after a revert.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PoolSizes {
-    /// Those that the restored spec had last.
+    /// Each pool gets the size that it last had under the restored spec.
     Restored,
-    /// Those that they have now.
+    /// Each pool keeps its present size.
     Kept,
 }
 
@@ -35,10 +35,8 @@ pub(crate) fn revert(
     change.apply_spec(spec, leftover, SpecOrigin::Revert(number))
 }
 
-/// The spec that a revert would apply.
-///
-/// # Errors
-/// There is no such tree or spec.
+/// Returns the spec that a revert would apply: the one with the number `to`, or else the previous one. It fails if
+/// there is no such tree or spec.
 pub fn spec_to_restore(cluster: &Cluster, tree: &TreeName, to: Option<u64>) -> Result<KeptSpec, Rejection> {
     let all = cluster.specs_of(tree);
     let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;

@@ -1,4 +1,5 @@
-//! Decides which processes a new spec replaces in turn, and what becomes of the updates that are under way.
+//! Plans the rolling updates for a new spec: which processes are replaced a few at a time, and what happens to the
+//! updates that are under way. The *scope* of an update is the member that has the key `update`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::tree::diff::{affects_placement, own_keys};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::{RULES_6, RULES_7};
 
-/// After so many crashes in a row, an old version is not worth keeping until its turn.
+/// After this many crashes in a row, a process gets the new spec at once instead of waiting for its turn.
 const CRASH_LOOP: u32 = 3;
 
 /// The rolling updates of one tree after a new spec.
@@ -27,11 +28,12 @@ pub(crate) struct RolloutPlan {
     pub processes: BTreeMap<Path, Replacement>,
     /// The old spec of each process that waits for its turn.
     pub kept_back: BTreeMap<Path, Arc<ProcessSpec>>,
-    /// The scopes that begin, get new work or try again.
+    /// The scopes whose update begins, gets more processes to replace, or is retried after a halt.
     pub started: BTreeSet<Path>,
 }
 
-/// Plans the updates for a spec. Marks the differences that happen in turn, and drops those that are queued already.
+/// Plans the updates for a spec. It sets `at_once` in the differences that a rolling update will apply, and drops those
+/// that an earlier spec has already queued.
 pub(crate) fn plan_rollouts(
     cluster: &Cluster,
     spec: &TreeSpec,
@@ -86,7 +88,8 @@ pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u3
     Err(Rejection::WrongState { path: pool.clone(), why })
 }
 
-/// Checks the same for each pool of a spec that tries the halted version again. A spec without `update` asks for no care.
+/// Calls [`ensure_old_version_stays`] for each pool whose process spec is unchanged, so that a halted update would be
+/// retried. Pools that no key `update` covers are not checked.
 pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     if spec.policies.update.is_empty() {
         return Ok(());
@@ -122,7 +125,7 @@ fn is_risky(Difference { what, keys, .. }: &Difference) -> bool {
         || keys.iter().any(|key| key == "alive" || key == "files")
 }
 
-/// The supervisors whose children restart together or stay together.
+/// The supervisors whose children restart as a group or are colocated.
 fn binding_supervisors(spec: &TreeSpec, children: &[(Path, &ChildSpec)]) -> BTreeSet<Path> {
     let binds = |spec: &SupervisorSpec| spec.colocate || spec.strategy.is_group();
     let below = children.iter().filter(|(_, child)| matches!(&child.work, Work::Supervisor(spec) if binds(spec)));
@@ -144,7 +147,8 @@ impl RolloutPlanner<'_> {
     fn add_child(&mut self, at: &Path, child: &ChildSpec, scope: &Path, policy: UpdatePolicy) {
         let cluster = self.cluster;
         let (paths, new) = match &child.work {
-            // A job has no old version that serves meanwhile. What depends on it waits for its new run.
+            // Jobs take no part in rolling updates, because no old version serves meanwhile. Their dependents wait for
+            // the new run.
             Work::Process(spec) if spec.job.is_some() => return,
             Work::Process(spec) => (vec![at.clone()], spec),
             Work::Pool(pool) if child.template().is_some() => {
@@ -158,8 +162,8 @@ impl RolloutPlanner<'_> {
         let is_same = cluster.wanted_spec(at) == Some(new);
         let covered = || entries_within(cluster.rollouts.processes(), at).map(|(path, _)| path);
         let is_rolling = !is_same || covered().next().is_some();
-        // A pool that only grows during an update gets workers of the version that is known to work.
-        // One that replaces a single process, or the other way round, is created later and always gets the new spec.
+        // A pool that only grows during an update gets workers of the version that is known to work. A member that is
+        // converted between process and pool is created later, and always gets the new spec.
         let stays_pool = matches!(child.work, Work::Pool(_))
             && cluster.supervisor(at).is_some()
             && cluster.member(at).is_some_and(|member| !member.removed);
@@ -198,7 +202,7 @@ impl RolloutPlanner<'_> {
             if !is_same && Some(stage) != former {
                 self.plan.started.insert(scope.clone());
             }
-            // What an operator has stopped cannot prove anything, so the update does not wait for it.
+            // A process that an operator has stopped cannot pass a trial, so the update does not wait for it.
             let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(Member::is_held));
             if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;
@@ -225,7 +229,8 @@ impl RolloutPlanner<'_> {
         self.plan.processes.insert(path, replacement);
     }
 
-    /// The dependencies of the new spec that the old version of a process must not be judged by.
+    /// The dependencies in the new spec that the old version of a process does not wait for: those that are new, and
+    /// those that have already finished successfully.
     fn excused_dependencies(&self, path: &Path, earlier: Option<&Replacement>) -> BTreeSet<Path> {
         let (cluster, after) = (self.cluster, &self.spec.policies.after);
         let mut named: BTreeSet<Path> = upwards(path).filter_map(|at| after.get(&at)).flatten().cloned().collect();
@@ -263,7 +268,7 @@ impl RolloutPlanner<'_> {
             && !(old.on_disconnect.outlives_lease() && is_bound())
     }
 
-    /// Whether nothing is lost if a process gets the new spec at once.
+    /// Whether the old version of a process is not worth keeping, so that it can get the new spec at once.
     fn is_useless(&self, path: &Path) -> bool {
         let cluster = self.cluster;
         let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else { return false };

@@ -7,7 +7,8 @@
 //!   halt or revert ◄───────┘   └────── no longer healthy ──────┘
 //! ```
 //!
-//! An outdated process simply keeps its old spec in the state. All other rules therefore restart and move it in the old version.
+//! An outdated process simply keeps its old spec in the state. All other rules therefore restart and move it in the old
+//! version. The *scope* of an update is the member that has the key `update`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,13 +36,15 @@ use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
 use crate::versions::{RULES_6, RULES_7, RULES_8};
 
-/// An update fails if one process crashes so often after it had passed. Otherwise its trials could repeat forever.
+/// An update fails if one process fails this many times after it has passed its trial. Without a limit, its trials
+/// could repeat forever.
 const MAX_RELAPSES: u32 = 3;
-/// An update fails if so many runs of one process end in a row before they are ready.
+/// An update fails if this many runs of one process end in a row before they are ready.
 const MAX_UNREADY: u32 = 3;
-/// How often an update looks at what does not wake it: a dependency that is down, or a worker whose messages fail.
+/// The interval at which an update polls for conditions that do not wake it, such as a dependency that is down or a
+/// worker whose messages fail.
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
-/// An update follows a chain of dependencies for at most so many links.
+/// The most links that an update follows in a chain of dependencies.
 const MAX_CHAIN: usize = 64;
 
 /// Replaces the updates of a tree with those that were planned for its new spec.
@@ -73,7 +76,7 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
     change.cluster.note_completion(&root.tree());
 }
 
-/// Takes a spawned child that goes away out of its update.
+/// Removes a spawned child or a spare worker from its update, because the child is being removed.
 pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
     let Some(scope) = change.cluster.records().rollouts.remove_process(path) else { return };
     if running(&change.cluster, &scope).is_some() {
@@ -83,7 +86,7 @@ pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
     }
 }
 
-/// Halts the update of a spawned child that has failed in its new version and is about to be forgotten.
+/// Halts the update of a spawned child that has failed in its new version and is about to be removed from the state.
 pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
     if let Some(Replacement { scope, stage, .. }) = change.cluster.rollouts.processes().get(path).cloned()
         && !matches!(stage, ReplacementStage::Outdated { .. })
@@ -94,7 +97,8 @@ pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
     }
 }
 
-/// A supervisor starts or stops, which decides whether the processes below it are meant to run. Their updates must judge them again.
+/// Makes the rolling updates check the processes below a supervisor again. Call it if the supervisor starts or stops,
+/// because that changes whether those processes are meant to run.
 pub(crate) fn review_updates_below(change: &mut Transition<'_>, supervisor: &Path) {
     if change.cluster.follows(RULES_8) {
         let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
@@ -114,14 +118,15 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     for scope in scopes {
         let wake = advance(change, &scope);
         change.cluster.records().rollouts.set_timer(&scope, wake);
-        // The end of a trial frees a turn, and a pool may no longer need its spare workers.
+        // The end of a trial may let another worker restart or move, and a pool may no longer need its spare workers.
         let turns = &change.cluster.index.turns;
         let takers = within(turns.spares(), &scope).chain(within(turns.due(), &scope));
         change.agenda.add_each(FollowUp::OfferTurn, takers.cloned());
     }
 }
 
-/// Returns when to look at the update again, unless it has finished or halted.
+/// Replaces as many processes as the update's policy allows. Returns when to check the update again, or `None` if it
+/// has finished or halted.
 fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     let now = change.now();
     loop {
@@ -133,7 +138,8 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         match (queues.on_trial.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
-            // The old version may still be of use, whereas the new one could not even start.
+            // The update pauses while a dependency is down. The old version may still be useful, and the new one could
+            // not even start.
             (trial, Some(next)) if change.cluster.missing_for_update(&next).is_some() => {
                 return trial.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
             }
@@ -161,7 +167,8 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     }
 }
 
-/// Whether the pool of an outdated process can do without it. Its drains and restarts go first.
+/// Whether an outdated process may be stopped now without leaving its pool too short. Workers that wait for a drain or
+/// a restart go first.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
     let Some(pool) = pool_of(&change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
         return true;
@@ -176,13 +183,15 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
         && change.provide_spares(&pool, policy.extra)
 }
 
-/// The run at `path`, if it is being stopped and may take its time for that.
+/// Returns the incarnation at `path` if it is still stopping on a reachable node. The trial of the new version begins
+/// only after that run has ended.
 fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
     let run = cluster.run(path).filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
     cluster.follows(RULES_7).then_some(run.incarnation)
 }
 
-/// A run has ended with this class. It counts against its update if it was new and never ready.
+/// Counts a run of the new version that crashed or was unhealthy before it became ready. A run that became ready resets
+/// the count. `class` tells how the run ended.
 pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
     let cluster = &*change.cluster;
     let Some(known) = cluster.rollouts.processes().get(path).filter(|_| cluster.follows(RULES_7)) else { return };
@@ -199,7 +208,8 @@ pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &
     change.cluster.records().rollouts.set_process(path, replacement);
 }
 
-/// The process itself, unless it waits for a dependency that this update has yet to replace.
+/// Returns the process to replace next. That is `path`, unless it waits for a dependency that is down and outdated in
+/// the same update. The dependency then goes first.
 fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     let outdated_dependency = |path: &Path| {
         let missing = cluster.missing_for_update(path)?;
@@ -211,7 +221,8 @@ fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     std::iter::successors(outdated_dependency(path), outdated_dependency).take(MAX_CHAIN).last().unwrap_or(path.clone())
 }
 
-/// A run on trial has passed its liveness check, so it needs only `healthy_for` now. `run` is its state before that.
+/// Records that a run on trial has passed its liveness check, so it only has to stay healthy for `healthy_for`. `run`
+/// is the run as it was before the check passed.
 pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
     if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
@@ -262,7 +273,8 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     change.cluster.records().rollouts.set_process(path, replacement);
 }
 
-/// Brings the stage of a process up to date, and ends its update if it has failed.
+/// Recomputes the stage of a process in its update. If the process has failed its trial, this halts or reverts the
+/// update.
 fn review(change: &mut Transition<'_>, path: &Path) {
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
     let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else { return };
@@ -298,7 +310,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             return None;
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
-        // A new trial would pass at once.
+        // A process that has finished normally stays passed, because a new trial would pass at once.
         ReplacementStage::Passed if has_finished && cluster.follows(RULES_8) => {}
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
@@ -315,7 +327,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 replacement.old_run = replaced_run(cluster, path).filter(|run| *run == old);
             }
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
-            // A check that passes shortens this time. Version 5 took the deadline for such a check.
+            // A trial lasts until a hanging run would have failed its liveness check. A check that passes shortens this
+            // time. Version 5 capped it at the deadline.
             let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
             let check_ends = (now + time_to_fail_check(cluster, path)).min(latest);
             *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
@@ -354,13 +367,14 @@ pub(crate) fn has_given_up(member: &Member) -> bool {
     }
 }
 
-/// How long a run that hangs from the start can look healthy.
+/// The longest time for which a run that hangs from the start can look healthy, before its liveness check fails.
 fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
     let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
     check.map_or(Duration::ZERO, |check| (check.every + check.timeout) * check.failures + RECHECK)
 }
 
-/// Whether a worker fails or crashes on its messages. With `may_wait`, this is also true while it handles its first one.
+/// Whether a worker fails or crashes on its messages. With `may_wait`, this is also true while it handles its first
+/// message.
 fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
     cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at)?.workers.get(path)).is_some_and(|worker| {
         let is_on_first = worker.run.as_ref().is_some_and(|run| !run.succeeded && !run.held.is_empty());
@@ -384,7 +398,8 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
     match revert(change, &tree, None, Leftover::Refuse, PoolSizes::Restored) {
         Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
         Err(refusal) => {
-            // The text of a refusal may change between builds, so only texts of the rules go into the state.
+            // The wording of a `Rejection` may change between builds, so the state stores only a reason that the rules
+            // wrote.
             let reason = match refusal {
                 Rejection::WrongState { path, why } => format!(": {path} {why}"),
                 _ => String::new(),

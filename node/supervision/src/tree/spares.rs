@@ -1,4 +1,4 @@
-//! `update.extra`: a pool has spare workers for the time of planned work.
+//! The key `update.extra`: a pool gets spare workers while its regular workers are updated, restarted or moved.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Transition<'_> {
         start_if_wanted(self, path);
     }
 
-    /// A spare worker of the new version is the first one that an update tries.
+    /// Puts a spare worker on trial in the pool's running update, so that the spare tests the new version first.
     fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
         let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else { return };
         let Some(rollout) = running(&self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
@@ -64,7 +64,8 @@ impl Transition<'_> {
         self.set_replacement(spare, Replacement::new(scope, u32::MAX, stage));
     }
 
-    /// Removes the spare workers of a pool that stand in for nobody, and that no further turn can use.
+    /// Removes the spare workers of a pool that neither stand in for a worker now nor are needed for a later restart,
+    /// move or update.
     pub fn dismiss_spares(&mut self, pool: &Path) {
         self.update_index();
         let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
@@ -88,18 +89,20 @@ impl Transition<'_> {
             self.report(&spare, None, EventFacts::SpareRemoved);
             leave_rollout(self, &spare);
             self.remove(&spare, None);
-            self.agenda.add(FollowUp::OfferFreeSlots); // Its group needs less room now, even if the spare had no place.
+            // The spare's group needs fewer slots now, even if the spare itself had none.
+            self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
 }
 
-/// The scope of the update that has yet to replace a worker of this pool.
+/// If an update has yet to replace a worker of this pool, returns its scope: the member with the key `update`.
 fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Path> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool).map(|(_, replacement)| replacement);
     workers.find(|one| matches!(one.stage, ReplacementStage::Outdated { .. })).map(|one| &one.scope)
 }
 
-/// The newest spec of a pool. If its update has halted, this is the spec of the workers that were left as they were.
+/// The spec for the spare workers of a pool. This is the newest spec, or the spec of the outdated workers if the pool's
+/// update has halted.
 fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool).peekable();
     let has_halted = workers.peek().is_some_and(|(_, first)| running(cluster, &first.scope).is_none());

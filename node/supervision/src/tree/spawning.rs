@@ -1,4 +1,4 @@
-//! Adds children to a template and takes them away. None of this visits their siblings.
+//! Spawns and despawns the children of a template. Neither operation visits the other children of the template.
 
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ impl Transition<'_> {
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Removed)])
     }
 
-    /// Drops what the state keeps about a spawned child beside its member.
+    /// Removes the records that the state has for a spawned child in addition to its member.
     pub fn forget_spawned(&mut self, path: &Path) {
         self.cluster.records().spawned.remove(path);
         if path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above)) {
@@ -84,7 +84,8 @@ impl Transition<'_> {
     }
 }
 
-/// The template at `path`, if it takes children. One that is only restarting does, and starts them when it is up again.
+/// Returns the template at `path` if it accepts new children. A template that is only restarting accepts them, and
+/// starts them when it is up again.
 fn open_template<'c>(cluster: &'c Cluster, path: &Path) -> Result<(&'c ChildSpec, &'c Pool), Rejection> {
     known(cluster, path)?;
     refuse_every_node(cluster, path)?;
@@ -113,7 +114,8 @@ fn ensure_same(cluster: &Cluster, path: &Path, values: &ParameterValues) -> Resu
     Err(Rejection::WrongState { path: path.clone(), why })
 }
 
-/// The text never contains a value, which may be a secret.
+/// Describes the first mistake in the values for a template's parameters. The text never contains a value, because that
+/// may be a secret.
 fn mistake_in(values: &ParameterValues, parameters: &Parameters) -> Option<String> {
     let bytes: usize = values.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > MAX_VALUE_BYTES {

@@ -1,4 +1,4 @@
-//! Trees: how a spec becomes members, and what a changed spec changes.
+//! Applies specs to trees: it adds, changes and removes members. It also scales pools and deletes trees.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,29 +33,27 @@ use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{RULES_4, RULES_5};
 
-/// Paths that a cluster can hold.
+/// The most members that a cluster can hold. A change that would add more is refused.
 pub const MAX_PATHS: usize = 100_000;
 
-/// Why a tree gets a spec.
+/// The request that causes a spec to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SpecOrigin {
     Apply,
-    /// Only the size of a pool differs. This is no new spec in the history, and a halted update stays halted.
+    /// Only the size of a pool changes. The spec history gets no new entry, and a halted update stays halted.
     Scale,
-    /// It is the kept spec with this number.
+    /// The tree returns to the spec with this number in its history.
     Revert(u64),
 }
 
-/// What applying a spec would do, in tree order. It is empty if the tree matches the spec.
-///
-/// # Errors
-/// The reason for which the tree cannot be changed in this way.
+/// Lists what applying a spec would change, in tree order. The list is empty if the tree matches the spec. It fails if
+/// the tree cannot be changed in this way.
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
     let (found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
     if !found.iter().any(|difference| affects_placement(&difference.keys)) {
         return Ok(found);
     }
-    // Which children move depends on all the others, so a copy of the state tries it out.
+    // Whether a child moves depends on all the others, so the spec is applied to a copy of the state to find out.
     Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter, SpecOrigin::Apply)
 }
 
@@ -82,7 +80,8 @@ impl Transition<'_> {
         if origin == SpecOrigin::Apply {
             self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
         }
-        // A spec can match all processes and still be new, if it calls off an update that has not replaced any yet.
+        // A spec can match all processes and still be new, if it cancels an update that has not replaced any process
+        // yet.
         let is_new =
             self.cluster.follows(RULES_5) && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
@@ -127,7 +126,7 @@ impl Transition<'_> {
         }
         self.spec_change.end();
         begin_rollouts(self, &root, plan);
-        // Their dependencies may have changed.
+        // The new spec may have changed the dependencies of the children that wait for one.
         let waiting = entries_within(self.cluster.dependency_waits.waiting(), &root).map(|(path, _)| path.clone());
         self.agenda.add_each(FollowUp::AdvanceWaits, waiting);
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
@@ -138,13 +137,13 @@ impl Transition<'_> {
         Ok(differences)
     }
 
-    /// Gives a pool another number of workers.
+    /// Changes the number of workers in a pool.
     pub fn scale(&mut self, pool: &Path, count: u32) -> Result<Vec<Difference>, Rejection> {
         if self.cluster.member(pool).is_none() {
             return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(&self.cluster, pool) });
         }
         let is_pool = |path: &Path| self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
-        // A converting member is about to be of the other kind.
+        // A member that is being converted counts as what it will become: a process as a pool, and a pool as a process.
         if is_pool(pool) == self.cluster.member(pool).is_some_and(Member::is_converting) {
             let why = match pool.parent().filter(is_pool) {
                 Some(of) => format!("is a worker of the pool {of}: scale that"),
@@ -169,7 +168,7 @@ impl Transition<'_> {
         self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Scale)
     }
 
-    /// A new tree starts, and a new spec gives one that failed or ended another try.
+    /// Starts the root after a spec was applied, if the tree is new, has failed or has ended.
     fn start_root(&mut self, root: &Path) {
         let clears = format!("tree {} is cleared by a new spec", root.tree());
         match &mut self.supervisor(root).phase {
@@ -187,7 +186,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Ends the backoff of the supervisors and groups above each changed or removed member, which may have caused it.
+    /// Ends the backoff of the supervisors and groups above each changed or removed member, because the old version of
+    /// that member may have caused the backoff.
     fn end_delays(&mut self, differences: &[Difference]) {
         for Difference { path, what, keys, .. } in differences {
             let is_about_mail = !keys.is_empty() && keys.iter().all(|key| key.starts_with("mailbox"));
@@ -200,7 +200,7 @@ impl Transition<'_> {
             }
             for at in upwards(path) {
                 if self.cluster.member(&at).is_some_and(Member::is_held) {
-                    break; // It waits for an operator.
+                    break; // A member that an operator has stopped stays down.
                 }
                 retry_failed(self, &at);
                 let is_delayed = |above: &Supervisor| matches!(above.phase, SupervisorPhase::Delayed { .. });
@@ -212,7 +212,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes a supervisor, and all below it, what the spec says. `child` holds what its own supervisor says of it.
+    /// Adds or updates a supervisor and everything below it to match `spec`. `child` is its entry in its parent's spec,
+    /// or `None` for a root.
     fn put_supervisor(&mut self, path: &Path, spec: &SupervisorSpec, child: Option<&ChildSpec>) {
         match self.cluster.member(path).is_some() {
             false => self.add(path, child, Body::Supervisor(new_supervisor(spec, is_pool(child)))),
@@ -228,7 +229,8 @@ impl Transition<'_> {
         others.into_iter().for_each(|(below, child)| self.put_child(below, child));
         // Stopping walks the list of children, so all of them must exist by now.
         for id in self.put_children(path, spec).iter().rev() {
-            // A spare worker may be the only one that serves. It goes when its pool no longer needs it.
+            // A spare worker stays, because it may be the only worker that serves. Its pool removes it when it is no
+            // longer needed.
             if self.cluster.member(&path.child(id)).is_none_or(|member| member.removed || !member.is_spare()) {
                 self.remove(&path.child(id), None);
             }
@@ -257,8 +259,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Orders the children as in the spec, and returns the removed ones, which go last. A group restart that is under
-    /// way still covers the same children.
+    /// Orders the children as in the spec, followed by those that the spec leaves out, and returns the latter. A group
+    /// restart that is under way still covers the same children.
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
         self.cluster.records().index.siblings.forget(path);
         let supervisor = self.supervisor(path);
@@ -287,7 +289,8 @@ impl Transition<'_> {
         let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children: _ } = spec;
         let supervisor = self.supervisor(path);
         if supervisor.intensity != *intensity {
-            supervisor.window = Window::default(); // What was allowed under the old budget does not break the new one.
+            // Crashes that the old budget allowed must not count against the new one.
+            supervisor.window = Window::default();
         }
         (supervisor.strategy, supervisor.intensity, supervisor.auto_shutdown) = (*strategy, *intensity, *auto_shutdown);
         supervisor.colocate = *colocate;
@@ -310,7 +313,8 @@ impl Transition<'_> {
         if was_spare {
             self.process(path).is_spare = false;
         }
-        self.reindex(path); // Its supervisors may have changed even if it has not.
+        // The index entries depend on the supervisors above, which may have changed even if this process has not.
+        self.reindex(path);
         if !keys.is_empty() {
             self.update_own(path, child);
         }
@@ -318,7 +322,8 @@ impl Transition<'_> {
         keys.extend(self.spec_change.compared().keys(&known.spec, spec));
         let restarts = !keys.is_empty() && needs_restart(&self.cluster, known, spec, &keys);
         if keeps_spec(known, spec) {
-            return self.set_timeout(path); // It gets the rest of the new spec when its run ends.
+            // A running job gets only the new timeout now, and the rest of the new spec when its run ends.
+            return self.set_timeout(path);
         }
         self.change_job_kind(path, spec);
         if !restarts && !keys.is_empty() {
@@ -348,7 +353,7 @@ impl Transition<'_> {
         self.mail().worker_replaced(path);
         let drained_reservation =
             has_drained_reservation(&self.cluster, path).then(|| self.take_reservation(path)).flatten();
-        self.release_reservation(path); // The new spec may need more room, or another node.
+        self.release_reservation(path); // The new spec may need more slots, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
         if let Some((node, session)) =
@@ -356,7 +361,7 @@ impl Transition<'_> {
         {
             self.reserve(path, node, session);
         }
-        self.process(path).refusals.clear(); // The nodes refused what it was.
+        self.process(path).refusals.clear(); // The failed starts were those of the old spec.
         self.process(path).passed_jobs.clear();
         self.cluster.update_refused(path);
         let process = self.process(path);
@@ -366,7 +371,8 @@ impl Transition<'_> {
                 self.stop_waiting(path);
                 self.wait_for_node(path, Duration::ZERO);
             }
-            // A new spec gives one that ended, or that a rule stopped, another try.
+            // A new spec gives another try to a process that has ended or failed, or that an `on_exit` rule has
+            // stopped.
             ProcessPhase::Down(
                 DownReason::Finished | DownReason::Rule | DownReason::Failed | DownReason::Supervisor,
             ) => {
@@ -376,7 +382,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Keeps a member that is being removed: it starts afresh once it is down. Returns whether it was being removed.
+    /// Cancels the removal of a member, which starts afresh once it is down. Returns whether it was being removed.
     fn cancel_removal(&mut self, path: &Path) -> bool {
         if !std::mem::replace(&mut self.member(path).removed, false) {
             return false;
@@ -391,14 +397,16 @@ impl Transition<'_> {
         true
     }
 
-    /// Takes over what a supervisor's spec says of a child of it. Whether that differs from before.
+    /// Copies `restart`, `backoff` and `significant` from the child's spec to its member. Returns whether any of them
+    /// changed.
     fn update_own(&mut self, path: &Path, child: &ChildSpec) -> bool {
         let ChildSpec { id: _, restart, backoff, significant, work: _ } = child;
         let member = self.member(path);
         let before = (member.restart, member.backoff, member.significant);
         (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
         if before.0 == Restart::Temporary && *restart != Restart::Temporary {
-            self.give_up_if_cut_off(path); // It counted as running only because nothing would replace it.
+            // An unreachable run of a temporary child counted as running only because nothing would replace it.
+            self.give_up_if_cut_off(path);
         }
         before != (*restart, *backoff, *significant)
     }
@@ -432,7 +440,7 @@ impl Transition<'_> {
         self.insert_member(path, member);
     }
 
-    /// Stops a member and everything below it. The member is forgotten as soon as it is down.
+    /// Stops a member and everything below it. The member is removed from the state as soon as it is down.
     pub fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
             let member = self.member_for_review(&below);
@@ -463,7 +471,8 @@ impl Transition<'_> {
         let root = Path::root(tree);
         let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
         if member.removed {
-            self.mail().put_mailboxes(&root, None, leftover); // It may be said only now that they are to be purged.
+            // A repeated delete may be the first one that asks to purge the leftover messages.
+            self.mail().put_mailboxes(&root, None, leftover);
             return Ok(Vec::new());
         }
         if leftover == Leftover::Refuse {
@@ -477,7 +486,8 @@ impl Transition<'_> {
         Ok(vec![Difference::new(root, DifferenceKind::Removed)])
     }
 
-    /// Forgets a removed member that is down, and all below it; goes on with what waited for that.
+    /// Drops a removed member that is down from the state, with everything below it. Then it continues the work that
+    /// waited for this, such as a conversion or the stop of the parent.
     pub fn forget(&mut self, path: &Path) {
         self.release_reservations_below(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
@@ -516,7 +526,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Forgives what a member did: its own account, its delays, and its crashes in its supervisor's window.
+    /// Clears a member's record of failures: its own budget, its backoff, its crashes in its supervisor's budget, and
+    /// any suspicion that it takes nodes down.
     pub fn forgive(&mut self, path: &Path) {
         let member = self.member(path);
         member.clear_suspicion();
@@ -604,7 +615,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
     }
 }
 
-/// Refuses what the rules that the log goes by do not know, though this build does.
+/// Refuses a spec with mailboxes or pools if the cluster still follows a rules version that lacks them.
 fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     let current = cluster.head.rules;
     if current < MAIL_RULES && uses_mail(&spec.root) {

@@ -1,4 +1,4 @@
-//! Stopping: a run, a supervisor and all below it, the last started first.
+//! Stops runs and supervisors. A supervisor stops its children in reverse start order.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,12 @@ use crate::tree::rollouts::review_updates_below;
 use crate::versions::{RULES_3, RULES_7};
 
 impl Transition<'_> {
-    /// Asks the run of a process to end. Says nothing twice.
+    /// Asks the run of a process to stop. It does nothing if the run is already stopping.
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
         let (node, session) = (run.node.clone(), run.session);
-        self.give_up_if_cut_off(path); // No stop waits for such a copy.
+        // A stop does not wait for an unreachable run with `on_disconnect = "continue"`.
+        self.give_up_if_cut_off(path);
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let moves = is_drained(&self.cluster, &node) && has_reservation(self.view(), path);
         let reason = match reason {
@@ -37,26 +38,27 @@ impl Transition<'_> {
         }
         self.touch(&node, session);
         self.mail().worker_stops(path);
-        // Who waited to be where this one runs may be free to go elsewhere.
+        // Colocated children that waited for this run's node may now be free to start on another one.
         if colocated_by(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
 
-    /// Lets an unreachable run with `on_disconnect = "continue"` count as lost from the next step on.
+    /// Makes an unreachable run with `on_disconnect = "continue"` count as lost from the next step on.
     pub(super) fn give_up_if_cut_off(&mut self, path: &Path) {
         if self.cluster.run(path).is_some_and(|run| run.continues() && self.cluster.is_unreachable(run)) {
             self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
         }
     }
 
-    /// Begins to stop everything below a supervisor; `then` follows.
+    /// Begins to stop everything below a supervisor. `then` says what happens once all its children are down.
     pub fn stop_supervisor(&mut self, path: &Path, then: Then) {
         self.begin_stop(path, then);
         self.advance_stop(path);
     }
 
-    /// From here on a supervisor starts nothing: what waits below it for a place or a delay waits no longer.
+    /// Puts a supervisor into the phase `Stopping`, in which it starts nothing. Children that wait for a node or for
+    /// the end of a delay are marked as down.
     fn begin_stop(&mut self, path: &Path, then: Then) {
         self.cancel_timer(path);
         self.reindex_leaving(path);
@@ -73,7 +75,8 @@ impl Transition<'_> {
         if is_held_or_removed(&self.cluster, path) {
             self.release_reservations_below(path);
         } else if !is_taken_down_with(&self.cluster, path) {
-            self.release_new_reservations_below(path); // With its group it starts again.
+            // This is skipped in a group restart, because the supervisor then starts again and needs its reservations.
+            self.release_new_reservations_below(path);
         }
         let supervisor = self.supervisor(path);
         let was_up = match supervisor.phase {
@@ -94,8 +97,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Takes a member down that waits for a place or a delay. Others are left as they are. Where its group does it, that waits out
-    /// the delay.
+    /// Marks a member as down if it waits for a node or for the end of a delay, and leaves any other member alone. If a
+    /// group restart covers the member, the group waits for the rest of that delay.
     pub fn stand_down(&mut self, child: &Path) {
         let now = self.now();
         match &self.member(child).body {
@@ -114,15 +117,15 @@ impl Transition<'_> {
         }
     }
 
-    /// Stops the last child that still runs, or finishes when there is none. Called each time a child of a stopping
-    /// supervisor is down.
+    /// Stops the last child that still runs, or finishes the supervisor's stop if none does. Call it each time a child
+    /// of a stopping supervisor goes down.
     pub fn advance_stop(&mut self, path: &Path) {
         if self.stop_children(path) {
             self.finish_stop(path);
         }
     }
 
-    /// Whether all children are down now; if not, the last that runs is being stopped.
+    /// Stops the next child of a supervisor that still runs. Returns whether all its children are down.
     fn stop_children(&mut self, path: &Path) -> bool {
         while let Some(last) = self.find_child(path, Sought::LastUp) {
             if !self.stop_child(&first_to_stop(&self.cluster, path, last), StopReason::Supervisor) {
@@ -132,7 +135,7 @@ impl Transition<'_> {
         true
     }
 
-    /// Whether a child, and all below it, is down now; if not, the last that runs is being stopped.
+    /// Stops a child, or the next process below it. Returns whether the child and everything below it are down.
     pub fn stop_child(&mut self, child: &Path, reason: StopReason) -> bool {
         self.stand_down(child);
         match &self.member(child).body {
@@ -146,7 +149,8 @@ impl Transition<'_> {
             Body::Supervisor(Supervisor { phase, .. }) => match phase {
                 SupervisorPhase::Down(_) | SupervisorPhase::Failed(_) | SupervisorPhase::Delayed { .. } => true,
                 SupervisorPhase::Up { .. } => {
-                    // Not `stop_supervisor`: that would come back up to us where the child is down at once.
+                    // `stop_supervisor` would call back into the parent's stop if the child were down at once, so it is
+                    // not used here.
                     self.begin_stop(child, Then::Down(DownReason::Supervisor));
                     self.stop_below(child, reason)
                 }
@@ -166,7 +170,8 @@ impl Transition<'_> {
         all_down
     }
 
-    /// A member that its group took down waits for the next generation; a temporary one is gone.
+    /// Marks a member as down in a group restart. It waits for the group's next generation, unless it is temporary. A
+    /// temporary member is finished.
     pub fn down_with_group(&mut self, path: &Path) {
         let is_temporary = self.member(path).restart == Restart::Temporary;
         if is_temporary {
@@ -175,7 +180,7 @@ impl Transition<'_> {
         self.set_down(path, if is_temporary { DownReason::Finished } else { DownReason::Supervisor });
     }
 
-    /// All children of a stopping supervisor are down: does what was to follow.
+    /// Finishes the stop of a supervisor whose children are all down, and carries out its [`Then`].
     fn finish_stop(&mut self, path: &Path) {
         let SupervisorPhase::Stopping { was_up, then } = self.supervisor(path).phase.clone() else { return };
         self.set_down(path, DownReason::Supervisor);
@@ -193,9 +198,11 @@ impl Transition<'_> {
             return self.set_down(path, DownReason::Held);
         }
         if is_taken_down(&self.cluster, path) {
-            return self.down_with_group(path); // Whatever was to follow: it starts again with its group.
+            // A group restart overrides `then`, because the supervisor starts again with its group.
+            return self.down_with_group(path);
         }
-        // Taken down for a group that a new spec has put in another order, so that it does not take this one down any more.
+        // A group restart may have stopped this supervisor, and a new spec may have reordered the group since. If the
+        // restart no longer covers the supervisor, it must be started here.
         let is_wanted = path.parent().is_some_and(|parent| self.supervisor(&parent).is_up());
         match then {
             Then::Down(DownReason::Supervisor) if is_wanted => self.start_in_turn(path),
@@ -206,13 +213,14 @@ impl Transition<'_> {
         }
     }
 
-    /// Marks a member as down. Nothing at or below it runs any more.
+    /// Marks a member as down. The caller must ensure that nothing runs at or below it.
     pub fn set_down(&mut self, path: &Path, reason: DownReason) {
         let member = self.member_for_review(path);
         let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
-            self.release_reservations_below(path); // It does not start again by itself, so nothing of it goes back.
-            // What stays together needs less as a whole.
+            // The member will not start again by itself, so it needs no reservations.
+            self.release_reservations_below(path);
+            // The remaining colocated children need fewer slots now, so they may fit on a node.
             if colocated_by(&self.cluster, path).is_some() {
                 self.agenda.add(FollowUp::OfferFreeSlots);
             }
@@ -228,7 +236,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Forgets when a delayed supervisor was to start.
+    /// Cancels the timer that would start a supervisor after its backoff.
     pub fn cancel_timer(&mut self, path: &Path) {
         if let SupervisorPhase::Delayed { until } = self.supervisor(path).phase {
             self.cluster.records().timers.remove(&(until, path.clone()));

@@ -1,14 +1,14 @@
 //! Groups: what the strategies `one_for_all` and `rest_for_one` do when a member ends. See `docs/design.md#groups`.
 //!
 //! ```text
-//!             a member ends               all of them ended               places for all             each is ready
+//!             a member ends               all of them ended               slots for all              each is ready
 //!   Settled ────────────────► TakingDown ──────────────────► Pending ────────────────► Starting ─────────────────► Settled
 //!                               │    ▲                          │                          │
 //!                               └────┴──── an earlier one ends ─┴────── a member ends ─────┘
 //! ```
 //!
-//! The next generation starts only when the former is known to have ended, on whatever nodes it ran. What a group does next is
-//! derived from what its members are, each time one of them changed: nothing here is remembered to be done later.
+//! The next generation starts only when the previous one is known to have ended on all nodes. A group stores no list of
+//! pending actions. Each time a member changes, the group derives its next step from the state of its members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,13 +40,15 @@ impl Transition<'_> {
         self.await_generation(path, self.now(), false);
     }
 
-    /// A member of a group ended: takes down what the strategy says, and starts all of that again, not before `after` from now.
-    /// Widens a restart that is under way. `charged` says whether a budget paid.
+    /// Restarts a group because its member `ended` has ended. It stops the members that the strategy selects, and
+    /// starts them again after a delay of at least `after`. A restart that is under way is widened to cover them.
+    /// `charged` says whether a budget was charged for this restart.
     pub fn restart_group(&mut self, path: &Path, ended: &Path, after: Duration, charged: bool) {
         self.restart_group_for(path, ended, "ended", after, charged);
     }
 
-    /// The same for a member that has not ended, for the reason `why`.
+    /// Works like [`Self::restart_group`], but the member need not have ended. `why` is the reason that the event
+    /// shows.
     pub fn restart_group_for(&mut self, path: &Path, ended: &Path, why: &str, after: Duration, charged: bool) {
         let mut not_before = self.now().saturating_add(after);
         let mut charged = charged;
@@ -74,8 +76,8 @@ impl Transition<'_> {
         self.event(EventKind::GroupRestarts, Some(path), None, text);
     }
 
-    /// The next generation of the group that takes a child down, be it with a supervisor above it, does not start before what is
-    /// left of that child's own delay is over.
+    /// If a group restart covers `child` or a supervisor above it, delays the group's next generation by at least
+    /// `owed`. That is the rest of the child's own delay.
     pub fn delay_group(&mut self, child: &Path, owed: Duration) {
         if owed.is_zero() {
             return;
@@ -90,8 +92,8 @@ impl Transition<'_> {
         }
     }
 
-    /// An operator has acted on a member, so that it is to run now: the next generation of the group that is down with it does not
-    /// wait out the delay any more, only for its share of the starts that are held back after a loss.
+    /// Ends the backoff of the group that `member` restarts with, because an operator wants that member to run now. The
+    /// group still obeys the start rate limit after a node loss.
     pub fn end_delay_of_group(&mut self, member: &Path) {
         let Some(group) = member.parent() else { return };
         if self.cluster.member(member).is_some_and(Member::is_held) {
@@ -115,14 +117,14 @@ impl Transition<'_> {
         }
     }
 
-    /// How long a group waits for a member whose ending costs nothing: no restart is without a delay, and the one that was paid for
-    /// may have waited out its own already.
+    /// The delay of a group restart for a member whose end is not charged. It is the first delay of the member's
+    /// backoff. Every restart needs a delay, and the delay of the charged restart may already be over.
     pub fn unpaid_delay(&mut self, path: &Path) -> Duration {
         let salt = self.cluster.head.next_incarnation;
         delay(&self.member(path).backoff, 0, pseudo_random(path, salt))
     }
 
-    /// Starts a member that is down: at once, or in its turn where its supervisor starts its children in order.
+    /// Starts a member that is down. In a group, the member waits until the members before it have started.
     pub fn start_in_turn(&mut self, path: &Path) {
         let Some(parent) = path.parent().filter(|parent| is_group(&self.cluster, parent)) else {
             return self.start(path);
@@ -136,7 +138,7 @@ impl Transition<'_> {
         }
     }
 
-    /// A supervisor whose strategy is `one_for_one` from now on starts what waited for its turn.
+    /// Starts the waiting children of a supervisor whose strategy has changed to `one_for_one`.
     pub fn disband(&mut self, path: &Path) {
         match self.supervisor(path).group() {
             Some(Group::Pending { .. } | Group::Starting) => {
@@ -149,7 +151,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The next step of each group that a changed member belongs to.
+    /// Takes the next step of each group at or above a changed member.
     pub fn advance_groups(&mut self, changed: &Path) {
         for path in upwards(changed) {
             match self.cluster.supervisor(&path).and_then(Supervisor::group) {
@@ -160,7 +162,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Stops the last member that still runs; when there is none, the next generation may come.
+    /// Stops the last running member that the group restart covers. Once all of them are down, it prepares the next
+    /// generation.
     fn take_down(&mut self, path: &Path) {
         while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(&self.cluster, last)) {
             if !self.stop_child(&last, StopReason::Group) {
@@ -170,7 +173,7 @@ impl Transition<'_> {
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
         };
-        // What stays together with these may move from here on.
+        // Children that are colocated with these members may move now.
         if stays_with(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -186,8 +189,8 @@ impl Transition<'_> {
         self.start_all(path, not_before.saturating_sub(self.now()));
     }
 
-    /// Where a node refused to start one of these, those that have places there are placed anew, so that all which stay together
-    /// can move.
+    /// Releases the reservations at and below `members` on nodes that have failed to start one of them. Colocated
+    /// children can then move to another node together.
     fn leave_what_refused(&mut self, members: &[Path]) {
         let refused = members.iter().filter_map(|member| self.cluster.process(member));
         let refused: BTreeSet<NodeName> = refused.flat_map(|process| process.refused_by.iter().cloned()).collect();
@@ -196,7 +199,7 @@ impl Transition<'_> {
         }
         for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
             let place = self.cluster.process(&path).and_then(|process| process.reservation.as_ref());
-            // A way back is used only where no other node can take it.
+            // A reservation on a drained node stays, because it is used only if no other node can take the child.
             if place.is_some_and(|place| refused.contains(&place.node))
                 && !has_drained_reservation(&self.cluster, &path)
             {
@@ -205,7 +208,7 @@ impl Transition<'_> {
         }
     }
 
-    /// One that ended for good starts again with its group, unless it is temporary.
+    /// Lets a member that has finished start again with its group, unless it is temporary or removed.
     fn revive(&mut self, path: &Path) {
         let member = self.member(path);
         if is_down_for(member, DownReason::Finished) && member.restart != Restart::Temporary && !member.removed {
@@ -232,7 +235,8 @@ impl Transition<'_> {
         self.set_group(path, Group::Pending { pending, charged });
     }
 
-    /// Starts the first member that waits for its turn, once all before it are settled.
+    /// Starts the next member of a group, once the members before it no longer need to be waited for. After the last
+    /// member, the group is settled.
     fn start_next(&mut self, path: &Path) {
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
             if is_startable(&self.cluster, &next) {
@@ -246,8 +250,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether a group restart that is under way was paid for: until the next generation begins another ending of the old one
-/// costs nothing more.
+/// Whether a budget was already charged for the group restart that is under way. If so, further exits are free until
+/// the next generation starts.
 pub(crate) fn is_paid_for(cluster: &Cluster, path: &Path) -> bool {
     match cluster.supervisor(path).and_then(Supervisor::group) {
         Some(Group::TakingDown { charged, .. } | Group::Pending { charged, .. }) => *charged,
@@ -255,7 +259,7 @@ pub(crate) fn is_paid_for(cluster: &Cluster, path: &Path) -> bool {
     }
 }
 
-/// What is written into the history of a member whose group restarts for its sake.
+/// The decision that is recorded in the history of a member whose end has caused a group restart.
 pub(crate) fn group_decision(path: &Path, after: Duration) -> String {
     format!("{} restarts with it {}", path.parent().as_ref().unwrap_or(path), when(after))
 }

@@ -1,4 +1,4 @@
-//! Supervisors: how they start. `stopping.rs` and `escalation.rs` have the other transitions.
+//! Starts supervisors and their children. `stopping.rs` and `escalation.rs` have the other changes of phase.
 //!
 //! ```text
 //!            start                     crash beyond the budget             all children down
@@ -8,8 +8,8 @@
 //!    └──────────────────────────────────────────── Failed (a root) ◄── no parent ───────────────┘
 //! ```
 //!
-//! Children start in parallel, or in order where they form a group; they stop one after the other, the last started first.
-//! The workers of a pool stop side by side.
+//! Children start in parallel, or in order if they form a group. They stop one after the other, in reverse start order.
+//! The workers of a pool stop in parallel.
 
 use std::time::Duration;
 
@@ -24,12 +24,13 @@ use crate::state::intensity::Window;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Starts a member that is down, and all below it, unless an operator stopped it.
+    /// Starts a member that is down and everything below it, unless an operator has stopped the member.
     pub fn start(&mut self, path: &Path) {
         self.start_after(path, Duration::ZERO);
     }
 
-    /// The same, where a process is not placed before `brake` from now; what is below a supervisor is held back on its own.
+    /// Works like [`Self::start`], but a process is placed only after `start_delay`. A supervisor ignores that delay,
+    /// because the start rate limit gives each of its children a delay of its own.
     fn start_after(&mut self, path: &Path, start_delay: Duration) {
         let member = self.member(path);
         if member.removed || (member.is_postponed() && member.is_down()) {
@@ -60,7 +61,8 @@ impl Transition<'_> {
         supervisor.window = Window::default();
         let children = supervisor.children.clone();
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));
-        self.agenda.add(FollowUp::OfferFreeSlots); // What ended below it counts otherwise from here on for what has to move together.
+        // Children that had ended will run again, which changes the set of children that must move together.
+        self.agenda.add(FollowUp::OfferFreeSlots);
         for id in children.iter() {
             let child = self.member(&path.child(id));
             child.forget_failures();
@@ -79,7 +81,7 @@ impl Transition<'_> {
 }
 
 impl Member {
-    /// Empties its own budget and resets its backoff.
+    /// Clears the crashes from the member's own budget, and resets its backoff.
     pub(crate) fn forget_failures(&mut self) {
         (self.delays, self.at_cap, self.unpaid) = (0, 0, 0);
         if let Body::Process(process) = &mut self.body {

@@ -12,7 +12,7 @@ use crate::state::steps::CHILD;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Gives a task its full time again.
+    /// Renews a task: its deadline moves to `abandon_after` from now.
     pub fn renew_task(&mut self, tree: &TreeName) -> Result<(), Rejection> {
         let root = Path::root(tree);
         let spec = self.cluster.trees.get(tree).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
@@ -27,7 +27,7 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Deletes a task that nobody waits for.
+    /// Deletes a task whose client has not renewed it in time.
     pub fn abandon_task(&mut self, root: &Path) {
         self.count_work(CHILD);
         self.agenda.add(FollowUp::OfferFreeSlots);
@@ -38,7 +38,8 @@ impl Transition<'_> {
     }
 }
 
-/// A changed task would run again, and a tree that became a task would be deleted.
+/// Refuses a spec that changes a task or turns an existing tree into one. A changed task would run again, and a tree
+/// that became a task would be deleted.
 pub(super) fn refuse_to_change_task(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     match cluster.trees.get(&spec.name) {
         Some(current) if current.abandon_after().or(spec.abandon_after()).is_some() && **current != *spec => {

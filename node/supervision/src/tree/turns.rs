@@ -1,7 +1,8 @@
-//! Restarts and moves the workers of a pool in turn. See `docs/rolling-updates.md#planned-work`.
+//! Restarts and moves the workers of a pool a few at a time. See `docs/rolling-updates.md#planned-work`.
 //!
 //! Drains, restarts, rebalancing and updates share one rule. A worker that serves is stopped only while fewer than
-//! `at_once` workers of its pool are away, and while the spare workers serve. `state/turns.rs` answers these questions.
+//! `at_once` workers of its pool are unavailable, and while the spare workers serve. A *turn* is a worker's permission
+//! to stop under this rule. `state/turns.rs` checks the conditions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,23 +29,25 @@ use crate::state::turns::{
 use crate::tree::revert::{PoolSizes, revert};
 use crate::versions::RULES_7;
 
-/// A pool looks past so many runs that wait for a dependent.
+/// The most runs that a pool skips, in its search for the next one to stop, because a dependent must leave their node
+/// first.
 const MAX_SKIPPED: usize = 16;
 
-/// What came of offering a turn to a run.
+/// The result of offering a run its turn to stop.
 #[derive(PartialEq, Eq)]
 enum Offer {
     Taken,
-    /// The run cannot have what was planned for it, so the next one is asked.
+    /// The planned restart or move is no longer possible, so the next run gets the offer.
     Dropped,
-    /// The other runs that wait need the same.
+    /// The run must wait, and the other waiting runs would have to wait for the same reason.
     Blocked,
-    /// A run on another node may be able to go.
+    /// The run must wait for a dependent on its node, but a run on another node may be able to stop.
     BlockedOnItsNode,
 }
 
 impl Transition<'_> {
-    /// Does what a request about planned work says.
+    /// Handles a request to move runs, a report that a node has fetched files, or a revert that keeps the sizes of
+    /// pools.
     pub fn change_plans(&mut self, change: &PlannedChange) -> Result<Vec<Difference>, Rejection> {
         match change {
             PlannedChange::Move(moves) => Ok(moves.iter().filter_map(|one| self.plan_move(one)).collect()),
@@ -82,7 +85,7 @@ impl Transition<'_> {
             true => *plan = RunPlan::default(),
             false => plan.destination = Some(Destination { node: node.clone(), files }),
         });
-        // A failure counts like a failed start, so the next choice prefers another node.
+        // A failed fetch counts like a failed start, so placement prefers another node next time.
         if let Some(why) = why {
             let at = self.now();
             let refusals = &mut self.process(path).refusals;
@@ -96,7 +99,7 @@ impl Transition<'_> {
     pub fn aim_at(&mut self, path: &Path, node: &NodeName) -> bool {
         let Some((process, run)) = self.cluster.process(path).zip(self.cluster.run(path)) else { return true };
         if run.destination().is_none_or(|known| known.node != *node) {
-            // An older node cannot be asked to fetch files ahead.
+            // An older node cannot be asked to fetch files in advance.
             let must_fetch = process.spec.has_files() && self.cluster.nodes[node].rules >= RULES_7;
             let files = if must_fetch { FileArrival::Awaited } else { FileArrival::Arrived };
             if must_fetch || run.plan.is_some() {
@@ -106,7 +109,8 @@ impl Transition<'_> {
         awaited_files(&self.cluster, path).is_none()
     }
 
-    /// Lets the pools take their turns that the changed members belong to, or that wait for them.
+    /// Continues the planned restarts and moves in the pools of the changed members, and those that wait for these
+    /// members.
     pub fn advance_turns(&mut self, changed: &BTreeSet<Path>) {
         if !self.cluster.follows(RULES_7) {
             return;
@@ -137,7 +141,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Offers a turn in every pool that has one to give.
+    /// Continues the planned restarts and moves in every pool that may stop another worker.
     pub fn take_due_turns(&mut self) {
         self.update_index();
         for at in &self.cluster.index.turns.due().clone() {
@@ -148,7 +152,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Stops as many of the waiting runs of a pool as its pace allows. `at` may also be a single child.
+    /// Stops as many runs that wait for a restart or move as the pool's `at_once` allows. `at` is a pool or a single
+    /// child.
     pub fn take_turns(&mut self, at: &Path) {
         self.update_index();
         let turns = self.cluster.index.turns.clone();
@@ -206,7 +211,8 @@ impl Transition<'_> {
             return Offer::Taken;
         };
         self.reserve(path, node, session);
-        // Temporary members of its group may have stayed on the drained node only for its sake.
+        // Temporary members of the run's group may have stayed on the drained node only because this run was still
+        // there.
         if is_leaving {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -220,7 +226,8 @@ impl Transition<'_> {
             || self.provide_spares(&pool, pace_of(&self.cluster, &pool).extra)
     }
 
-    /// A worker has become ready. If others wait for their turn, it must first stay so for `healthy_for`.
+    /// Pauses the planned work of a pool for `healthy_for` after a worker has become ready. It does so only if other
+    /// workers wait for their turn, or if the pool has spare workers.
     pub fn begin_rest(&mut self, worker: &Path) {
         let turns = &self.cluster.index.turns;
         if turns.is_idle() {
@@ -229,14 +236,14 @@ impl Transition<'_> {
         let pool = turn_taker(&self.cluster, worker);
         let time = pace_of(&self.cluster, &pool).healthy_for;
         let is_awaited = turns.waiting(&pool).chain(within(turns.spares(), &pool)).next().is_some();
-        // An update judges its own workers.
+        // A worker on trial in a rolling update needs no pause, because the update checks its health.
         let is_updated = on_trial(&self.cluster, &pool).any(|other| other == worker);
         if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
             self.supervisor(&pool).rests_until = Some(self.now() + time);
         }
     }
 
-    /// Changes what is planned for the run at `path`.
+    /// Edits the planned restart or move of the run at `path`. An empty plan is removed.
     pub fn edit_plan(&mut self, path: &Path, edit: impl FnOnce(&mut RunPlan)) {
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             edit(run.plan.get_or_insert_default());

@@ -1,4 +1,5 @@
-//! What a new spec means for processes that already run: their node, their slots and the way they are stopped.
+//! Applies a new spec to processes that already run. It may change their node, their slots and the way they are
+//! stopped.
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Difference, DifferenceKind};
@@ -12,7 +13,8 @@ use crate::state::queries::{free, goes_on};
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.
+    /// Adapts a run to its new `place` and `slots`. The run moves if its node no longer fits, or if a new `spread`
+    /// prefers another node. The difference is then marked as a move.
     pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
         let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
         if new.runs_to_its_end() {
@@ -62,7 +64,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The same for one run.
+    /// Gives one run the stop signal and grace period of its new spec.
     pub fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
         let Some(old) = before.process(path).map(|process| &process.spec) else { return };
         if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
