@@ -359,10 +359,10 @@ fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<>
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
     let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.reserved));
     let deliveries = std::mem::take(&mut session.deliveries);
-    let [of_run, of_room, of_hand] = [(); 3].map(|()| node.clone());
+    let [of_run, of_reservation, of_hand] = [(); 3].map(|()| node.clone());
     let assigned = assigned.into_iter().map(move |path| Part::Assigned(of_run.clone(), id, path));
     assigned
-        .chain(kept.into_iter().map(move |path| Part::Reserved(of_room.clone(), id, path)))
+        .chain(kept.into_iter().map(move |path| Part::Reserved(of_reservation.clone(), id, path)))
         .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
 }
 

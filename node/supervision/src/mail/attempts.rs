@@ -97,9 +97,9 @@ impl Mail<'_> {
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.messages.get(number) else { return };
         let wait = mailbox.spec.retry_after(message.counted().max(1));
-        let salt = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
+        let jitter = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
         // Add up to 25% of jitter, so that messages that failed together are not retried together.
-        let wait = wait + wait / 4 / 1024 * u32::try_from(salt % 1025).unwrap_or_default();
+        let wait = wait + wait / 4 / 1024 * u32::try_from(jitter % 1025).unwrap_or_default();
         self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
     }
 

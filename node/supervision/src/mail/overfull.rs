@@ -12,7 +12,7 @@ use crate::state::cluster::Cluster;
 
 /// A mailbox that pauses for an overfull target checks it again after this time. The target has a long backlog, so the
 /// delay leaves no worker idle there.
-pub(super) const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_millis(250);
+pub(super) const CHECK_TARGETS_EVERY: Duration = Duration::from_millis(250);
 
 /// The combined size of a mailbox and one of its targets.
 #[derive(Clone, Copy)]

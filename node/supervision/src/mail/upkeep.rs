@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::context::Mail;
-use super::overfull::LOOK_FOR_ROOM_EVERY;
+use super::overfull::CHECK_TARGETS_EVERY;
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
@@ -126,9 +126,17 @@ impl Mailbox {
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });
         let expiry = self.queues.expiring.get_min().map(|(time, _)| if *time > now { *time } else { soon });
-        let count_visit = self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + LOOK_FOR_ROOM_EVERY);
-        let count_visit = (!self.overfull_targets.is_empty()).then_some(count_visit);
-        pauses.chain(expiry).chain(count_visit).chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
+        let overfull_check =
+            self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + CHECK_TARGETS_EVERY);
+        let overfull_check = (!self.overfull_targets.is_empty()).then_some(overfull_check);
+        pauses
+            .chain(expiry)
+            .chain(overfull_check)
+            .chain(retry)
+            .chain(sweep)
+            .chain(forget)
+            .chain(self.throttle.due())
+            .min()
     }
 
     fn forget_old(&mut self, now: Duration) {

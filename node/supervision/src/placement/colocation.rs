@@ -113,9 +113,9 @@ impl Together {
     fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
         // A run decides the anchor before a reservation does. Their nodes differ only after a new spec has turned
         // colocation on.
-        let kept = || self.kept.iter().find(|at| self.processes[**at].0 != *path);
+        let kept = || self.reserved.iter().find(|at| self.processes[**at].0 != *path);
         let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
-            Some(Some(Anchor::Runs(node) | Anchor::Kept(node))) => Some(node.clone()),
+            Some(Some(Anchor::Runs(node) | Anchor::Reserved(node))) => Some(node.clone()),
             Some(None) | None => None,
         };
         let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());

@@ -99,7 +99,7 @@ impl Agenda {
             FollowUp::AdvanceWaits(path) => _ = self.advance_waits.insert(path),
             FollowUp::AnnounceWait(path) => _ = self.announce.insert(path),
             FollowUp::Deliver(mailbox) => _ = self.deliver.insert(mailbox),
-            FollowUp::NamePayer(ruling) => self.name_payers.push(ruling),
+            FollowUp::NamePayer(charge) => self.name_payers.push(charge),
             FollowUp::ChargeLate(worker, cause) => self.charge_late.push((worker, cause)),
         }
     }

@@ -113,7 +113,7 @@ pub(crate) struct Together {
     /// The positions of the processes that run on a node where they can stay.
     pub running: BTreeSet<usize>,
     /// The positions of the other processes that have a reservation on a node that is not drained.
-    pub kept: BTreeSet<usize>,
+    pub reserved: BTreeSet<usize>,
 }
 
 /// The location of a process, as it matters for placing the processes that are colocated with it.
@@ -130,7 +130,7 @@ pub(crate) struct Whereabouts {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Anchor {
     Runs(NodeName),
-    Kept(NodeName),
+    Reserved(NodeName),
 }
 
 impl Together {
@@ -149,9 +149,9 @@ impl Together {
         let Some(&at) = self.at.get(path) else { return };
         let whereabouts = whereabouts(cluster, path, true);
         self.running.remove(&at);
-        self.kept.remove(&at);
+        self.reserved.remove(&at);
         self.running.extend(matches!(whereabouts.anchor, Some(Anchor::Runs(_))).then_some(at));
-        self.kept.extend(matches!(whereabouts.anchor, Some(Anchor::Kept(_))).then_some(at));
+        self.reserved.extend(matches!(whereabouts.anchor, Some(Anchor::Reserved(_))).then_some(at));
         self.processes[at].1 = whereabouts;
     }
 }
@@ -175,7 +175,7 @@ pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whe
             Some(Anchor::Runs(run.node.clone()))
         }
         ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) | ProcessPhase::Down(_) => {
-            place.cloned().map(Anchor::Kept)
+            place.cloned().map(Anchor::Reserved)
         }
     };
     let is_to_come = anchor.is_none() && is_to_run(cluster, path) && !has_its_last_run(cluster, path);

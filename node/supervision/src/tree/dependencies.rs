@@ -102,9 +102,9 @@ impl Dispatcher<'_, '_> {
         self.to_advance.extend(former.iter().map(|(_, wait)| wait.clone()));
         let Some(run) = self.change.cluster.run(child).filter(|run| run.awaits_dependency()) else { return };
         let (not_before, has_crashed) = (run.since.saturating_add(run.delay), former.is_none() && !run.delay.is_zero());
-        let requests = self.change.cluster.dependencies(child);
-        let same = former.map(|(_, wait)| wait).filter(|wait| requests.contains(wait));
-        let after_delay = requests.first().filter(|_| not_before > now).cloned();
+        let dependencies = self.change.cluster.dependencies(child);
+        let same = former.map(|(_, wait)| wait).filter(|wait| dependencies.contains(wait));
+        let after_delay = dependencies.first().filter(|_| not_before > now).cloned();
         let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
         let dependency_waits = self.change.cluster.records().dependency_waits;
         let wait = dependency_waits.open(&at, now);

@@ -80,7 +80,7 @@ impl RequestQueue {
         if let Some((least, _)) = self.lines.get_min() {
             // The line of the empty request sorts first, and that request is met even if no node is up.
             requests.insert(least);
-            open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut requests));
+            open_nodes(cluster).for_each(|(_, node)| self.find_requests(node, &mut Vec::new(), &mut requests));
         }
         let head = |request: &Arc<PlacementRequest>| {
             Some((self.lines.get(request)?.get_min()?.clone(), Some(request.clone())))
@@ -95,7 +95,12 @@ impl RequestQueue {
 
     /// Finds the requests whose first piece fits `node` and has a list of labels that begins with `labels`. The search
     /// follows the labels of the node, so it never visits the requests for other labels.
-    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<PlacementRequest>>) {
+    fn find_requests<'a>(
+        &'a self,
+        node: &Node,
+        labels: &mut Vec<Label>,
+        found: &mut BTreeSet<&'a Arc<PlacementRequest>>,
+    ) {
         let from = self.lines.range(Arc::new(PlacementRequest::least_with(labels))..);
         let mut from = from.filter_map(|(request, _)| Some((request, request.first()?))).peekable();
         if from.peek().is_none_or(|(_, piece)| !piece.labels.starts_with(labels)) {
@@ -108,7 +113,7 @@ impl RequestQueue {
         for label in &node.labels {
             if labels.last() < Some(label) {
                 labels.push(label.clone());
-                self.find_needs(node, labels, found);
+                self.find_requests(node, labels, found);
                 labels.pop();
             }
         }
