@@ -87,7 +87,7 @@ pub fn compare(golden: &mut Golden) {
         line(66, |of: Exit| of.unstarted, vec![299, 300]),
         line(67, |of: Mailbox| of.searcher, Some("/shop/pool/0".parse().unwrap())),
         line(68, |of: Mailbox| of.next_last_attempt, time),
-        line(69, |of: mail::Trouble| of.suspicion, mail::Suspicion::Among(300)),
+        line(69, |of: mail::FailureRecord| of.suspicion, mail::Suspicion::Among(300)),
         line(70, |of: Worker| of.setbacks, Some(Arc::new(setbacks))),
         line(71, |of: Worker| of.quiet, Some(Arc::new(mail::Quiet { messages: vec![1, 300], until: Some(time) }))),
         line(72, |of: mail::WorkerRun| of.has_handled, true),

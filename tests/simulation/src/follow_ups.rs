@@ -13,6 +13,8 @@ use crate::rules::replay::restore;
 
 /// Released rules forget some work, and must go on doing so.
 const FIRST_CHECKED_RULES: u32 = 8;
+/// Writing and loading a snapshot costs more than all other checks of a step, so only some steps do that.
+const STEPS_PER_SNAPSHOT: usize = 25;
 
 /// Checks that the rules have left no work undone. The error shows the first part of the state that a review changes.
 pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
@@ -49,8 +51,12 @@ pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
     ))
 }
 
-/// Checks the same for a voter that loads this state from a snapshot.
-pub fn nothing_is_forgotten_after_a_snapshot(cluster: &Cluster) -> Result<(), String> {
+/// Checks the state after step number `step` of a sequence. For some steps, it also checks a copy that went through a snapshot.
+pub fn check_step(cluster: &Cluster, step: usize) -> Result<(), String> {
+    nothing_is_forgotten(cluster)?;
+    if !step.is_multiple_of(STEPS_PER_SNAPSHOT) {
+        return Ok(());
+    }
     nothing_is_forgotten(&restore(cluster)?).map_err(|why| format!("after a snapshot: {why}"))
 }
 

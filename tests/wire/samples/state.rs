@@ -107,13 +107,13 @@ fn head() -> Head {
         next_session: 4,
         next_event: 70_000,
         next_order: 9,
-        brake: Duration::from_secs(1),
+        rate_limited_until: Duration::from_secs(1),
         mail_bytes: 70_000,
         id_bytes: 80_000,
         reply_bytes: 90_000,
         message_numbers: 0,
         loss_watch: Arc::default(),
-        standing: standing().into(),
+        leadership: standing().into(),
         cluster_id: None,
         revoked: Default::default(),
     }
@@ -238,7 +238,7 @@ fn process(phase: ProcessPhase) -> Process {
         window: Window::default(),
         refusals: BTreeMap::from([(super::node(), refusal)]),
         refused_by: BTreeSet::from([super::node()]),
-        place: Some(Reservation { node: super::node(), session: SessionId(3), slots: 2 }),
+        reservation: Some(Reservation { node: super::node(), session: SessionId(3), slots: 2 }),
         phase,
     }
 }
@@ -267,8 +267,8 @@ fn process_phases() -> Vec<ProcessPhase> {
         unready: None,
         stage,
         stopping,
-        keep: stopping.is_some(),
-        gate: Default::default(),
+        survives_disconnect: stopping.is_some(),
+        dependency_stage: Default::default(),
     };
     let at = Duration::from_millis(8_004);
     let stages = [Stage::Assigned, Stage::Started { pid: 4_242, at }, Stage::Ready { pid: 4_242, at }];
@@ -339,7 +339,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         observed: 300,
         leaving: true,
         assigned: Default::default(),
-        kept: Default::default(),
+        reserved: Default::default(),
         used: 3,
         revision: 12,
         silent: true,
@@ -381,7 +381,7 @@ fn events() -> Vec<Event> {
 
 fn client() -> ClientRecord {
     ClientRecord {
-        heard: Duration::from_secs(7),
+        last_seen: Duration::from_secs(7),
         forgotten_below: 299,
         replies: (300_u64..).zip(super::outcomes().into_iter().map(Arc::new)).collect(),
         bytes: 1_234,

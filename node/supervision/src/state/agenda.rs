@@ -1,7 +1,8 @@
 //! The follow-up work of one command. Rules add to the agenda, and `follow_ups.rs` works it off.
 //!
-//! A rule can change a member, a node or a mailbox only through an accessor of [`Transition`] or `Mail`. From version 8 on, these
-//! accessors add all work that can follow from such a change. So a new rule for a command or a timer adds nothing itself.
+//! A rule can change a member, a node, a tree or a mailbox only through an accessor of [`Transition`] or `Mail`. From version 8 on,
+//! these accessors add the work that can follow from such a change, so a new rule for a command or a timer need not. The placement
+//! queue and the rolling updates belong to `placement` and `tree`, whose functions add their work.
 //!
 //! A rule calls [`Agenda::add`] itself in two cases:
 //!
@@ -51,7 +52,7 @@ pub(crate) enum FollowUp {
     ChargeLate(Path, Arc<CauseChain>),
 }
 
-/// Names the payer of the endings in a worker's history whose payer is `pending`.
+/// Says who is charged for earlier crashes of a worker. It applies to the history entries that name `pending` as their payer.
 pub(crate) struct DeferredCharge {
     pub worker: Path,
     pub pending: String,

@@ -22,6 +22,10 @@ impl Transition<'_> {
         count_visit();
         self.reindex(path);
         self.agenda.member_changed(path);
+        // On a node that is down or drained, such a child stays only while it runs, or while an operator has stopped it.
+        if self.is_on_every_node(path) && !self.is_named_after_open_node(path) {
+            self.agenda.node_changed();
+        }
         let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
         match &member.body {
             Body::Process(_) => self.colocation.note(path),
@@ -73,12 +77,27 @@ impl Transition<'_> {
     pub fn remove_member(&mut self, path: &Path) {
         self.colocation.clear();
         self.agenda.member_changed(path);
-        self.cluster.0.members.remove(path);
+        if !self.cluster.0.members.remove(path).is_some_and(|member| member.is_spawned()) {
+            self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
+        } else if self.is_on_every_node(path) {
+            self.agenda.add(FollowUp::MatchNodes);
+        }
         self.cluster.update_refused(path);
         let index = &mut self.cluster.0.index;
         index.removed.remove(path);
         index.siblings.forget(path);
         self.reindex(path);
+    }
+
+    /// Whether `path` is a child of a pool with `count = "every_node"`.
+    fn is_on_every_node(&self, path: &Path) -> bool {
+        let pools = &self.cluster.index.links.on_every_node;
+        !pools.is_empty() && path.parent().is_some_and(|pool| pools.contains(&pool))
+    }
+
+    fn is_named_after_open_node(&self, child: &Path) -> bool {
+        let node = child.name().parse::<NodeName>().ok().and_then(|name| self.cluster.nodes.get(&name));
+        node.is_some_and(|node| node.current.is_some() && !node.drained)
     }
 
     pub fn set_group(&mut self, path: &Path, group: Group) {
@@ -153,7 +172,8 @@ impl Transition<'_> {
         is_new
     }
 
-    /// A session, for a change. This adds no work, because its slots and runs change only together with a member.
+    /// A session, for a change. This adds no work, because every message changes a session. A rule that changes the slots or the
+    /// runs of a session also changes a member, and a rule that ends a session also changes its node.
     pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
         self.cluster.0.session_mut(node, id)
     }

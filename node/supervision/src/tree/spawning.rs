@@ -76,9 +76,6 @@ impl Transition<'_> {
     /// Removes the records that the state has for a spawned child in addition to its member.
     pub fn forget_spawned(&mut self, path: &Path) {
         self.cluster.records().spawned.remove(path);
-        if path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above)) {
-            self.agenda.add(FollowUp::MatchNodes);
-        }
         leave_rollout(self, path);
         self.event(EventKind::ChildGone, Some(path), None, format!("{path} is gone"));
     }

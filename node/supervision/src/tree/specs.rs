@@ -492,9 +492,6 @@ impl Transition<'_> {
         self.release_reservations_below(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let member = self.cluster.member(path);
-        if !member.is_some_and(Member::is_spawned) {
-            self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
-        }
         let converting = member.filter(|member| member.is_converting()).cloned();
         for gone in self.cluster.walk(path) {
             self.mail().worker_gone(&gone);

@@ -145,7 +145,7 @@ impl MailSim {
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| told(broken.join("; ")));
         if self.checks {
             held(invariants::check(&self.cluster))?;
-            follow_ups::nothing_is_forgotten(&self.cluster).map_err(told)?;
+            follow_ups::check_step(&self.cluster, self.log.len()).map_err(told)?;
             held(invariants::check_step(&before, &self.cluster))?;
             let step = Step { before: &before, command: &command, after: &self.cluster };
             self.books.note(step, &applied).map_err(told)?;

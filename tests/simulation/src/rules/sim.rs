@@ -24,8 +24,6 @@ use crate::{follow_ups, invariants};
 
 /// The wall clock of the first step, in milliseconds.
 const WALL: u64 = 1_700_000_000_000;
-/// Writing and loading a snapshot costs more than all other checks of a step, so only some steps do that.
-const STEPS_PER_SNAPSHOT: usize = 25;
 
 /// A cluster, its machines, and all that was asked of it.
 #[derive(Debug, Clone, Default)]
@@ -116,10 +114,7 @@ impl Sim {
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
         held(invariants::check(&self.cluster))?;
-        follow_ups::nothing_is_forgotten(&self.cluster)?;
-        if self.log.len().is_multiple_of(STEPS_PER_SNAPSHOT) {
-            follow_ups::nothing_is_forgotten_after_a_snapshot(&self.cluster)?;
-        }
+        follow_ups::check_step(&self.cluster, self.log.len())?;
         let step = Step { before, command: &command, after: &self.cluster };
         // A failed update applies the previous spec on top of what the command did. The state in between cannot be seen,
         // so no check can compare with it. Reverts that an operator asks for go through the same code, and are checked.

@@ -69,7 +69,7 @@ fn mailbox() -> Mailbox {
             .into(),
         named: 300,
         accused: 2,
-        ledger: ledger(),
+        counters: ledger(),
         bytes: 70_000,
         summed: 70_000,
         wake: Some(Duration::from_secs(70)),
@@ -137,7 +137,7 @@ fn states() -> [State; 8] {
 
 fn message(state: State) -> Message {
     let trouble = (state != State::Fresh).then(|| Arc::new(trouble()));
-    Message { content: content(None), trouble, state }
+    Message { content: content(None), failure_record: trouble, state }
 }
 
 fn content(id: Option<Arc<str>>) -> Content {
@@ -148,7 +148,7 @@ fn content(id: Option<Arc<str>>) -> Content {
 fn letter(kind: DeathKind) -> DeadLetter {
     DeadLetter {
         content: content(Some(kind.as_str().into())),
-        trouble: Arc::new(trouble()),
+        failure_record: Arc::new(trouble()),
         kind,
         why: "3 of 3 attempts charged".into(),
         at: Duration::from_secs(9),
