@@ -9,7 +9,6 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, Pool, Work};
 
 use crate::command::EventKind;
-use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Member};
 use crate::state::queries::is_to_run;
 use crate::state::transition::Transition;
