@@ -22,7 +22,8 @@ use pando_supervision::tree::revert::spec_to_restore;
 
 pub use self::capacities::{Capacities, MEMBER_BYTES, weight};
 
-/// Checks the memory for the writes that wait for the next log entry. All earlier entries must be applied.
+/// Decides which of the writes that wait for the next log entry fit into the memory of every voter. It compares them
+/// with the current state, so all earlier entries must already be applied.
 pub struct Admission<'a> {
     cluster: &'a Cluster,
     capacities: &'a Capacities,
@@ -37,7 +38,8 @@ impl<'a> Admission<'a> {
         Self { cluster, capacities, smallest: None, admitted: BTreeSet::new(), added: 0 }
     }
 
-    /// Admits a write and adds its size to the total, or refuses it if a voter has no memory for it.
+    /// Admits a write, or refuses it if a voter has no memory for it. The size of an admitted write counts against the
+    /// later writes of the same log entry.
     pub fn admit(&mut self, write: &Write) -> Result<(), Rejection> {
         let growth = growth(self.cluster, &write.change);
         if growth == 0 {
@@ -50,7 +52,8 @@ impl<'a> Admission<'a> {
             matches!(&write.change, Change::Restore(step) if !matches!(step.action, RestoreAction::Tree(..)));
         let fits = match write.change.operation() {
             Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
-            // A restore replaces the state of an empty cluster, so only the memory limit counts, and not the usage.
+            // A full restore replaces the state of an empty cluster. So compare its size with the capacity that the
+            // voter's memory limit allows, and ignore how much memory the voter uses now.
             _ if replaces_state => growth <= capacity.planned + ALWAYS_ADMITTED_BYTES,
             _ => holds + added <= capacity.now + ALWAYS_ADMITTED_BYTES,
         };
@@ -60,7 +63,8 @@ impl<'a> Admission<'a> {
             self.admitted.insert(id);
             return Ok(());
         }
-        // A repeated write adds nothing, and its client must get the first answer.
+        // Admit a retry of an earlier write even if memory is short. The retry adds nothing to the state, and its
+        // client must get the same answer as the first time.
         let is_answered = self.cluster.clients.get(&write.client).is_some_and(|client| {
             write.sequence < client.forgotten_below || client.replies.get(write.sequence).is_some()
         });
@@ -94,8 +98,9 @@ fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
     weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS_ADMITTED_BYTES
 }
 
-/// The bytes that a change adds to the state. The result is 0 if the rules will refuse the change anyway, because their
-/// error is more helpful.
+/// Estimates the bytes that a change adds to the state. It returns 0 for some invalid changes, such as a tree with too
+/// many members. Such a change then passes the memory check, and the state machine rejects it with a more helpful
+/// error.
 fn growth(cluster: &Cluster, change: &Change) -> u64 {
     let more =
         |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
@@ -128,8 +133,8 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
             RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
             RestoreAction::Add { .. } | RestoreAction::Finish { .. } => 0,
             RestoreAction::Tree(_, TreeStep::Begin { .. }) => 0,
-            // The size of a restored tree is not known in advance, so count the part that has arrived. A mailbox states
-            // its size before its messages follow.
+            // A tree is restored in several steps, and its size is not known in advance. So count the members that have
+            // arrived so far, and the sizes that its mailboxes have announced for their messages.
             RestoreAction::Tree(..) => cluster.restore.as_ref().map_or(0, |restore| {
                 let staged = &restore.staged;
                 staged.members.len() as u64 * MEMBER_BYTES + staged.mail.values().map(|one| one.bytes).sum::<u64>()
@@ -169,7 +174,8 @@ pub fn members(supervisor: &SupervisorSpec) -> u64 {
     count_members(supervisor, true)
 }
 
-/// Works like [`members`], but leaves out the children of templates, which take memory only once they are spawned.
+/// Counts the members of a subtree like [`members`], but leaves out dynamic children that could be spawned on demand.
+/// Those take no memory until they are spawned.
 fn fixed_members(supervisor: &SupervisorSpec) -> u64 {
     count_members(supervisor, false)
 }
@@ -187,7 +193,8 @@ fn count_members(supervisor: &SupervisorSpec, with_spawned: bool) -> u64 {
 /// The bytes of messages that the cluster accepts even if memory is short, so that work continues. Trees may exceed the
 /// capacity by the same amount, so that an operator can add workers to a full cluster.
 const ALWAYS_ADMITTED_BYTES: u64 = 2 << 20;
-/// The bytes by which a spec may always grow. A small edit may be exactly the change that ends a memory shortage.
+/// The bytes by which a tree's spec may grow without a memory check. An operator may need a small edit to end a memory
+/// shortage, so the shortage must not block that edit.
 const SMALL_EDIT: u64 = 4 << 10;
 /// The bytes that a message header takes in memory, in addition to its text.
 const HEADER_BYTES: u64 = 128;

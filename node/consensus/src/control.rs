@@ -27,11 +27,12 @@ use crate::instruments::Instruments;
 use crate::storage::format::StoredMembership;
 pub use crate::storage::retention::OnDisk;
 
-/// The capacity of each queue to the proposer. If a queue is full, its callers wait.
+/// The capacity of each queue of commands that wait to be written to the Raft log. If a queue is full, its senders
+/// wait.
 const PROPOSALS_WAITING: usize = 8_192;
 /// The number of membership changes that may wait while an earlier one is in progress.
 const CHANGES_WAITING: usize = 16;
-/// The capacity of the queue of requests for a proof of leadership.
+/// The capacity of the queue of requests to confirm with a majority that this node still leads.
 const PROOFS_WAITING: usize = 4_096;
 /// The capacity of the queue of [`RaftQuestion`]s.
 const QUESTIONS_WAITING: usize = 64;
@@ -41,19 +42,20 @@ const QUESTIONS_WAITING: usize = 64;
 pub struct Control {
     /// The name of this node.
     pub own: NodeName,
-    /// The queue to the proposer for all commands except new messages.
+    /// The queue of commands that wait to be written to the Raft log. Commands that send messages use `mail` instead.
     proposals: mpsc::Sender<Proposal>,
-    /// The queue to the proposer for new messages to mailboxes.
+    /// The queue of commands that send messages to mailboxes and wait to be written to the Raft log.
     pub mail: MailLane,
-    /// The queue of requests for a proof of leadership.
+    /// The queue of requests to confirm with a majority that this node still leads.
     proofs: mpsc::Sender<ProofRequest>,
-    /// Checks whether a majority has recently answered this leader, which is proof enough for a write.
+    /// Checks whether a majority has recently answered this leader. If so, a write needs no extra round of heartbeats.
     quorum_check: QuorumCheck,
     /// The queue of requests that list members or transfer leadership.
     questions: mpsc::Sender<RaftQuestion>,
     /// The queue of requests that change the members of the Raft group.
     changes: mpsc::Sender<ChangeRequest>,
-    /// The replicated state. It is published after each entry, before the entry's proposer gets its answer.
+    /// The replicated state. It is updated after each log entry, before the entry's commands are answered. A task that
+    /// gets an answer therefore finds its change here.
     pub published: watch::Receiver<Published>,
     /// The current leader and this node's role, as far as this node knows them.
     pub leadership: watch::Receiver<Leadership>,
@@ -71,18 +73,18 @@ pub struct Control {
     pub routes: watch::Sender<Arc<RoutingTable>>,
 }
 
-/// The ends of a [`Control`]'s channels that the Raft tasks serve.
+/// The other ends of a [`Control`]'s channels. The Raft tasks use them to receive requests and to publish their status.
 #[derive(Debug)]
 pub struct ControlEnds {
-    /// Receives all commands except new messages.
+    /// Receives the commands to write to the Raft log, except those that send messages to mailboxes.
     pub proposals: mpsc::Receiver<Proposal>,
     /// Receives the commands that send messages to mailboxes.
     pub mail: mpsc::Receiver<Proposal>,
-    /// Receives the requests for a proof of leadership.
+    /// Receives the requests to confirm with a majority that this node still leads.
     pub proofs: mpsc::Receiver<ProofRequest>,
-    /// Receives the requests that list members or transfer leadership.
+    /// Receives the requests that list the Raft members or transfer leadership.
     pub questions: mpsc::Receiver<RaftQuestion>,
-    /// Receives the requests that change the members.
+    /// Receives the requests that add, promote or remove a Raft member.
     pub changes: mpsc::Receiver<ChangeRequest>,
     /// Publishes the current leader and this node's role.
     pub leadership: watch::Sender<Leadership>,
@@ -97,44 +99,48 @@ pub struct Proposal {
     pub command: Command,
     /// The length of the encoded command, in bytes.
     pub bytes: usize,
-    /// The [`Leadership::epoch`] in which the command may be written. `None` allows any epoch.
+    /// If set, the command may be written only during this period of leadership of this node (see
+    /// [`Leadership::epoch`]). If the node has been elected again since, the command is refused.
     pub epoch: Option<u64>,
     /// Receives the outcome of the command, once this node has applied it.
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
-    /// The proposal's share of a byte budget of the [`MailLane`]. It is released when the proposal is answered or
-    /// dropped.
+    /// The proposal's reservation in one of the [`MailLane`]'s budgets, which limit the bytes of pending commands. The
+    /// reservation is released when the proposal is answered or dropped.
     pub permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Proposal {
-    /// Creates a proposal and the receiver of its outcome. The command is measured here, on the caller's thread, to
-    /// save the proposer that work.
+    /// Creates a proposal and the receiver of its outcome. It computes the encoded length of the command here, so that
+    /// the single task that writes the log does not have to.
     pub fn new(command: Command, epoch: Option<u64>) -> (Self, oneshot::Receiver<Result<Outcome, NotProposed>>) {
-        // The proposer refuses a command that cannot be encoded as too large.
+        // A command that cannot be encoded gets the largest possible length, so it is later refused as too large.
         let bytes = pando_protocol::codec::encoded_length(&command).unwrap_or(usize::MAX);
         let (reply, outcome) = oneshot::channel();
         (Self { command, bytes, epoch, reply, permit: None }, outcome)
     }
 
-    /// Whether the command sends messages to a mailbox. The proposer writes such commands after all others.
+    /// Whether the command sends messages to a mailbox. Such commands enter the log after all other waiting commands.
     pub fn is_message(&self) -> bool {
         mail_bytes(&self.command).is_some()
     }
 
-    /// Whether the command is a client's write whose caller has given up. Other commands must be written even if nobody
-    /// waits for their outcome.
+    /// Whether the command is a client's write whose outcome nobody awaits any more, so that it can be dropped.
+    /// Commands of other kinds are never abandoned: they must be written even if nobody waits.
     pub fn is_abandoned(&self) -> bool {
         matches!(self.command, Command::Write(_)) && self.reply.is_closed()
     }
 }
 
-/// A separate queue to the proposer for new messages, so that supervision never waits behind mail (see
-/// `docs/design.md#mailboxes`). It also holds the byte budgets of proposals. At most 8 MiB of messages and settlements
-/// are in flight, and further senders wait.
+/// A separate queue to the log for commands that send messages to mailboxes, so that supervision never waits behind
+/// them (see `docs/design.md#mailboxes`).
 ///
-/// Settlements use the ordinary queue, because they must stay in order with the other observations of their runner.
-/// They have a budget of their own, so that a runner never waits behind the senders of messages. That budget is small,
-/// so that the report of an exit never waits behind many settlements.
+/// It also holds three budgets that limit the bytes of pending commands. A sender waits while its budget is used up.
+/// One budget is for new messages, one for other writes of clients, and one for settlements, which are the results that
+/// workers report for their messages.
+///
+/// Settlements use the ordinary queue, because they must stay in order with their node's other reports. Their own
+/// budget keeps them from waiting behind new messages. It is small, so that the report of a process's exit never waits
+/// behind many settlements.
 #[derive(Debug, Clone)]
 pub struct MailLane {
     sender: mpsc::Sender<Proposal>,
@@ -153,20 +159,23 @@ impl MailLane {
         (Self { sender, message_budget, settlement_budget, write_budget }, receiver)
     }
 
-    /// The bytes of the messages and settlements that are in flight. Each proposal is rounded up to whole KiB.
+    /// The bytes of new messages and of workers' results (settlements) that wait to be committed. Each proposal is
+    /// rounded up to whole KiB.
     fn bytes(&self) -> u64 {
         let taken = (MESSAGE_BUDGET_KIB + SETTLEMENT_BUDGET_KIB)
             .saturating_sub(self.message_budget.available_permits() + self.settlement_budget.available_permits());
         taken as u64 * PERMIT_BYTES
     }
 
-    /// Queues a proposal with `bytes` of messages, once the budget for messages allows it.
+    /// Queues a proposal that sends `bytes` of messages. It first waits while too many bytes of other messages are
+    /// uncommitted.
     pub async fn send(&self, mut proposal: Proposal, bytes: u64) {
         proposal.permit = reserve(&self.message_budget, bytes, MESSAGE_BUDGET_KIB).await;
         _ = self.sender.send(proposal).await;
     }
 
-    /// Reserves `bytes` of the budget for settlements, and waits if that is used up.
+    /// Reserves `bytes` for a batch of workers' results (settlements) until the returned permit is dropped. It waits
+    /// while too many bytes of earlier results are reserved.
     pub fn reserve_for_settlements(
         &self,
         bytes: u64,
@@ -176,34 +185,38 @@ impl MailLane {
     }
 }
 
-/// Reserves `bytes` of a budget that has `most` permits. A larger request takes the whole budget.
+/// Waits for enough permits of the semaphore `budget` to cover `bytes`. The semaphore has `most` permits in total, and
+/// a larger request takes all of them.
 async fn reserve(budget: &Arc<Semaphore>, bytes: u64, most: usize) -> Option<OwnedSemaphorePermit> {
     let permits = usize::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(most).clamp(1, most);
     // The semaphore is never closed, so this cannot fail.
     budget.clone().acquire_many_owned(u32::try_from(permits).unwrap_or(u32::MAX)).await.ok()
 }
 
-/// The bytes that one permit of a budget stands for.
+/// The bytes that one permit stands for in the semaphores that limit the size of pending commands.
 const PERMIT_BYTES: u64 = 1 << 10;
-/// The budget for new messages, in KiB. These 5 MiB are more than fit into one log entry.
+/// The most KiB of new messages that may wait to be committed. These 5 MiB are enough to fill a log entry.
 const MESSAGE_BUDGET_KIB: usize = 5 << 10;
-/// The budget for settlements, in KiB. These 3 MiB hold three of the largest batches that a runner sends.
+/// The most KiB of workers' results (settlements) that may wait to be committed. These 3 MiB hold three of the largest
+/// batches that a node sends.
 const SETTLEMENT_BUDGET_KIB: usize = 3 << 10;
-/// The budget for all other writes of clients, in KiB. Further writes wait in their callers. There they count against
-/// the memory limit, and they are dropped if the caller gives up.
+/// The most KiB of client writes, other than new messages, that may wait to be committed. A further write waits in the
+/// task that submits it. There it still counts against the node's memory limit, and it is dropped if that task gives
+/// up.
 const WRITE_BUDGET_KIB: usize = 8 << 10;
 
-/// A request for a proof that this node still leads.
+/// A request to confirm with a majority of the voters that this node still leads.
 #[derive(Debug)]
 pub struct ProofRequest {
-    /// The kind of proof that the caller needs.
+    /// How the leadership must be confirmed.
     pub proof_kind: Proof,
     /// Receives `true` once a majority has answered a round of heartbeats that began after the request, and this node
-    /// has applied the entries that the kind of proof requires. Receives `false` if the proof fails.
+    /// has applied the log entries that `proof_kind` requires. Receives `false` if the leadership is not confirmed.
     pub reply: oneshot::Sender<bool>,
 }
 
-/// Checks whether a majority has recently answered this leader. A write can use it without waking Raft's thread.
+/// Checks whether a majority has recently answered this leader. The check only reads Raft's metrics, so it can run
+/// before each write without waking Raft's thread.
 #[derive(Clone)]
 pub struct QuorumCheck(Arc<dyn Fn() -> bool + Send + Sync>);
 
@@ -220,21 +233,21 @@ impl fmt::Debug for QuorumCheck {
     }
 }
 
-/// A kind of proof that this node still leads.
+/// A way to confirm with a majority of the voters that this node still leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// A majority answers the next regular round of heartbeats, which serves all waiting requests. Beats use this
-    /// proof. The newest entries of this leader may not be applied yet.
+    /// Waits until a majority answers the next regular round of Raft heartbeats. The leader uses this before it renews
+    /// leases. It does not wait until this leader's newest entries are applied.
     NextHeartbeat,
-    /// Like [`Self::NextHeartbeat`], but the leader starts a round of heartbeats at once. The beats of a large cluster use
-    /// this proof.
+    /// Like [`Self::NextHeartbeat`], but the leader starts a round of heartbeats at once. The leader of a large cluster
+    /// uses this before it renews leases.
     ImmediateHeartbeat,
-    /// A majority answers a round of heartbeats that starts at once, and all committed entries are applied. Reads use
-    /// this proof.
+    /// Starts a round of heartbeats at once, and waits until a majority has answered and all committed entries are
+    /// applied. A read uses this to be sure that the state is current.
     Linearizable,
-    /// A majority has answered recently. If it has not, this works like [`Self::Linearizable`]. Writes use this proof, although
-    /// they are safe without one. It makes a leader without a majority refuse a write, instead of leaving the outcome
-    /// unknown.
+    /// Succeeds at once if a majority has answered this leader recently, and otherwise works like
+    /// [`Self::Linearizable`]. Writes would be safe without this check. With it, a leader that has lost its majority
+    /// refuses a write, instead of logging it and leaving its outcome unknown.
     RecentHeartbeat,
 }
 
@@ -266,10 +279,10 @@ pub struct ChangeRequest {
 /// The reason why a membership change has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotChanged {
-    /// This node does not lead, or no longer does. The caller should ask another node.
+    /// This node does not lead, or no longer does. The change should be requested from another node.
     #[error("this node does not lead")]
     NotLeader,
-    /// The membership may or may not have changed. The caller may repeat the request.
+    /// The membership may or may not have changed. It is safe to request the same change again.
     #[error("the outcome of a change of members is not known: {0}")]
     Unknown(String),
     /// The change was refused. The text says why, and what to do.
@@ -277,8 +290,8 @@ pub enum NotChanged {
     Refused(String),
 }
 
-/// The members of a stored membership, or `None` before the first one. During a change, the voters of both the old and
-/// the new configuration count as voters.
+/// Lists the voters and learners of a stored Raft membership, or returns `None` if the log has no membership yet.
+/// During a joint configuration, the voters of both the old and the new set count as voters.
 pub fn members_of(stored: &StoredMembership) -> Option<Members> {
     let index = stored.log_id().as_ref()?.index;
     let membership = stored.membership();
@@ -335,11 +348,11 @@ pub struct Leadership {
     /// The number of times that this process has become the leader. It tells two consecutive leaderships apart.
     pub epoch: u64,
     /// Whether this node is a voter, or will be one once the cluster is created. It is false for a learner, a removed
-    /// voter and a node that waits to be added. Such a node answers no request from its own state, which may stay
-    /// outdated forever.
+    /// voter and a node that waits to be added. Such nodes may get no further log entries, so they never answer
+    /// requests from their own copy of the state.
     pub votes: bool,
-    /// The time since which no leader is known, or `None` if one is. On a leader that has lost its majority, it is the
-    /// time of that majority's last answer.
+    /// The time since which no leader is known, or `None` if a leader is known. If this node led and has lost its
+    /// majority, it is the time at which a majority last answered.
     pub without_since: Option<Instant>,
 }
 
@@ -353,7 +366,8 @@ pub struct Leader {
 }
 
 impl Control {
-    /// A handle that knows no leader yet, and the ends from which it is served.
+    /// Creates a handle that knows no leader yet. It also returns the other ends of the handle's channels, for the Raft
+    /// tasks.
     pub fn new(
         own: NodeName,
         published: watch::Receiver<Published>,
@@ -402,20 +416,21 @@ impl Control {
         self.published.borrow().cluster.clone()
     }
 
-    /// Returns the number of commands that wait for the proposer, not counting new messages, and the bytes of the
-    /// messages and settlements that are in flight.
+    /// Returns two measures of the backlog before the log. The first is the number of queued commands, without those
+    /// that send messages. The second is the bytes of uncommitted messages and workers' results.
     pub fn waiting(&self) -> (u64, u64) {
         let proposals = PROPOSALS_WAITING.saturating_sub(self.proposals.capacity());
         (proposals as u64, self.mail.bytes())
     }
 
-    /// Whether this node leads and has applied its own first entry.
+    /// Whether this node leads and has applied the first log entry of its own term.
     pub fn leads(&self) -> bool {
         self.leadership.borrow().leads
     }
 
-    /// Waits until this node leads while the state follows an older version of the rules than `known`, and returns that
-    /// version. The version never goes back, so this checks again only when the leadership changes.
+    /// Waits until this node leads and the cluster uses an older version of the state machine's rules than `known`.
+    /// Returns the version in use. That version only rises, so a change of the state alone cannot end the wait, and
+    /// only changes of leadership are watched.
     pub async fn leads_by_rules_below(&self, known: u32) -> u32 {
         let mut leadership = self.leadership.clone();
         loop {
@@ -430,7 +445,8 @@ impl Control {
         }
     }
 
-    /// The epoch of this node's leadership, or `None` if it does not lead. See [`Leadership::epoch`].
+    /// The number that identifies this node's current period of leadership, or `None` if it does not lead. See
+    /// [`Leadership::epoch`].
     pub fn leader_epoch(&self) -> Option<u64> {
         let leadership = self.leadership.borrow();
         leadership.leads.then_some(leadership.epoch)
@@ -441,8 +457,8 @@ impl Control {
         self.leadership.borrow().votes
     }
 
-    /// Queues a command for the proposer, and returns the receiver of its outcome. Commands keep their order. `permit`
-    /// is the share of a byte budget that the caller has reserved for the command.
+    /// Queues a command for the log behind earlier ones, and returns the receiver of its outcome. `permit` holds the
+    /// bytes that were reserved for the command in the [`MailLane`], and is released once the command is answered.
     pub async fn submit(
         &self,
         command: Command,
@@ -458,7 +474,7 @@ impl Control {
         self.send(command, Some(epoch)).await
     }
 
-    /// Queues a client's write for the proposer, behind earlier ones, and returns the receiver of its outcome.
+    /// Queues a client's write for the log, behind earlier writes, and returns the receiver of its outcome.
     pub async fn submit_write(&self, write: Write) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         self.send(Command::Write(write), None).await
     }
@@ -470,8 +486,8 @@ impl Control {
         self.send(command, None).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
 
-    /// Works like [`Self::propose`] for a command that is valid only in the leadership `epoch` of this node. If that
-    /// leadership is over, the error is [`NotProposed::NotLeader`].
+    /// Works like [`Self::propose`], but writes the command only during this node's period of leadership with the
+    /// number `epoch`. If that period is over, the error is [`NotProposed::NotLeader`].
     pub async fn propose_in(&self, epoch: u64, command: Command) -> Result<Outcome, NotProposed> {
         self.send(command, Some(epoch)).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
@@ -482,7 +498,7 @@ impl Control {
         if mail.is_none() && matches!(proposal.command, Command::Write(_)) {
             proposal.permit = reserve(&self.mail.write_budget, proposal.bytes as u64, WRITE_BUDGET_KIB).await;
         }
-        // If the proposer has ended, the reply channel is dropped, and the receiver reports that.
+        // Ignore a failed send. It drops the proposal with its reply channel, so `outcome` reports the failure.
         match mail {
             Some(bytes) => self.mail.send(proposal, bytes).await,
             None => _ = self.proposals.send(proposal).await,
@@ -490,13 +506,15 @@ impl Control {
         outcome
     }
 
-    /// Proves that this node still leads, and returns whether that succeeded. See [`Proof`] for the kinds of proof.
+    /// Confirms with a majority of the voters that this node still leads, and returns whether that succeeded. [`Proof`]
+    /// describes the ways to confirm it.
     pub async fn prove(&self, proof_kind: Proof) -> bool {
         (proof_kind == Proof::RecentHeartbeat && (self.quorum_check.0)())
             || self.request_proof(proof_kind).await.await.unwrap_or(false)
     }
 
-    /// Requests a proof of leadership, and returns the receiver of the result. A closed channel means "not proven".
+    /// Asks Raft to confirm with a majority that this node still leads, and returns the receiver of the result. A
+    /// closed channel means "not confirmed".
     pub async fn request_proof(&self, proof_kind: Proof) -> oneshot::Receiver<bool> {
         let (reply, proven) = oneshot::channel();
         _ = self.proofs.send(ProofRequest { proof_kind, reply }).await;

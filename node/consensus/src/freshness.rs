@@ -15,7 +15,8 @@ use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// The capacity of the queue of requests. If it is full, callers wait. One check answers all queued requests.
+/// The capacity of the queue of requests to check whether this voter's state is current. If it is full, senders wait.
+/// One check answers all queued requests.
 const QUESTIONS_WAITING: usize = 64;
 
 /// The result of the last check of whether this voter's state is current.
@@ -24,14 +25,17 @@ pub struct FreshnessView {
     /// The leader that confirmed the state in the last check, or `None` if that check failed. A check succeeds if the
     /// leader proves that a majority follows it, and this voter has applied all entries that were committed before.
     pub leader: Option<NodeName>,
-    /// The time at which the last successful check began. Before the first one, it is the start of this node.
+    /// When the last check began in which a leader confirmed that this voter's state is current. Before the first such
+    /// check, it is the time at which this node started.
     pub confirmed_at: Instant,
-    /// Whether a leader has confirmed the state since this node started. Until then the state may be of any age.
+    /// Whether a leader has confirmed, since this node started, that its copy of the state is current. Until then that
+    /// copy may be of any age.
     pub has_caught_up: bool,
 }
 
 impl FreshnessView {
-    /// The time since a leader last confirmed the state. It is zero if the last check succeeded.
+    /// The time since a leader last confirmed that this voter's state is current. It is zero if the latest check
+    /// succeeded.
     pub fn age(&self) -> Duration {
         if self.leader.is_some() { Duration::ZERO } else { self.confirmed_at.elapsed() }
     }
@@ -44,17 +48,18 @@ pub struct FreshnessTracker {
     seen: watch::Receiver<FreshnessView>,
 }
 
-/// The ends of a [`FreshnessTracker`]'s channels, for the task that runs the checks.
+/// The other ends of a [`FreshnessTracker`]'s channels, for the task that checks whether this voter's state is current.
 #[derive(Debug)]
 pub struct FreshnessEnds {
-    /// Receives the requests. Each request is the channel for its answer.
+    /// Receives the requests to check whether the state is current. Each request is just the channel for its answer.
     pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView>>,
     /// Publishes the result of the last check.
     pub seen: watch::Sender<FreshnessView>,
 }
 
 impl FreshnessTracker {
-    /// Creates the handle and the other ends of its channels. The state starts as unconfirmed.
+    /// Creates the tracker and the other ends of its channels. The voter's state counts as outdated until a leader
+    /// confirms it.
     pub fn new() -> (Self, FreshnessEnds) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
         let (found, seen) =
@@ -62,12 +67,12 @@ impl FreshnessTracker {
         (Self { questions: ask, seen }, FreshnessEnds { questions, seen: found })
     }
 
-    /// Checks the state now, unless a check has ended within the last few hundred milliseconds. This returns within a
-    /// second.
+    /// Checks with the leader whether this voter's state is current, and returns within a second. If a check has ended
+    /// within the last few hundred milliseconds, its result is reused.
     pub async fn view(&self) -> FreshnessView {
         let (reply, answer) = oneshot::channel();
         _ = self.questions.send(reply).await;
-        // The task that runs the checks ends only when the node stops.
+        // No answer comes only if the node is stopping. Report the state as unconfirmed then.
         answer.await.unwrap_or_else(|_| FreshnessView { leader: None, ..self.seen() })
     }
 
@@ -76,7 +81,7 @@ impl FreshnessTracker {
         self.seen.clone()
     }
 
-    /// The result of the last check, which is at most about two seconds old.
+    /// The result of the last check of whether this voter's state is current. It is at most about two seconds old.
     pub fn seen(&self) -> FreshnessView {
         self.seen.borrow().clone()
     }

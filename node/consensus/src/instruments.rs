@@ -24,7 +24,7 @@ pub struct Instruments {
     pub apply: Durations,
     /// The time for writing and verifying a snapshot, which happens in the background.
     pub snapshot: Durations,
-    /// A counter that rises while this leader makes progress on a slow transfer of entries.
+    /// A counter that rises while a slow transfer of log entries from this leader to a follower still moves data.
     pub replication: Progress,
 }
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! [`control`] is the handle through which others propose commands and read the state, and [`raft`] serves it.
-//! [`sessions`] is the leader's half of the sessions of runners. [`troubles`] names what keeps the cluster from
-//! working.
+//! [`sessions`] grants the sessions of nodes and renews their leases on the leader. [`troubles`] detects what keeps the
+//! cluster from working.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 

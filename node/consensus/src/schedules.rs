@@ -6,20 +6,20 @@ use pando_protocol::spec::Missed;
 use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 use pando_supervision::{Cluster, Command};
 
-/// The most schedules that one log entry advances. The others follow in the next entries.
+/// The most cron schedules that one log entry fires or advances. Further due schedules follow in the next entries.
 const STEPS_AT_ONCE: usize = 100;
-/// As in Vixie cron, a clock that goes back by more than three hours is taken as corrected. Otherwise one wrong date
-/// could silence a schedule for years.
+/// If the wall clock goes back by more than these three hours, cron schedules continue from the new time, as in Vixie
+/// cron. Otherwise a schedule that once fired under a wrong date far in the future would stay silent until that date.
 const CORRECTION_MILLIS: u64 = 3 * 3_600_000;
 
-/// The wall-clock time before which a new leader starts no cron job. Until then the leader may consider a dead node
-/// alive, and a run on that node would count as failed. The default value delays nothing.
+/// The wall-clock time before which a new leader starts no cron job. Until then it may still consider a dead node
+/// alive, and a job that it placed there would count as failed. The default value delays nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobHold(pub u64);
 
 impl JobHold {
-    /// When the leader should fire a schedule that is due at `due`. The delay is never so long that the schedule skips
-    /// this time as missed.
+    /// Returns when the leader should fire a cron schedule that is due at `due`. A job is delayed until this hold ends,
+    /// but never so long that its schedule would skip the firing as missed.
     fn release(self, cluster: &Cluster, due: u64, id: &ScheduleId) -> u64 {
         if !id.is_of_job || self.0 <= due {
             return due;
@@ -33,7 +33,7 @@ impl JobHold {
     }
 }
 
-/// The wall-clock time at which the next scheduled message or schedule is due.
+/// The wall-clock time at which the next scheduled message or cron schedule is due. `hold` may postpone cron jobs.
 pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
     let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due);
     for (due, id) in &cluster.timetable.by_due {

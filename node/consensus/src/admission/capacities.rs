@@ -15,14 +15,15 @@ use tokio::sync::Notify;
 /// The estimated size of one member of a tree in memory, in bytes.
 pub const MEMBER_BYTES: u64 = 1_500;
 
-/// The estimated size in bytes of those parts of the state that requests can make large.
+/// Estimates the bytes of memory that the replicated state takes. It counts only what clients can make large: messages,
+/// message ids, members, cron schedules and the values of dynamic children.
 pub fn weight(cluster: &Cluster) -> u64 {
     // A cron schedule takes about as much memory as a member.
     let members = cluster.members.len() + cluster.timetable.schedules.len();
     cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES + cluster.spawned.bytes
 }
 
-/// The capacities of all voters and learners, as the leader knows them. Cheap to clone.
+/// The leader's table of how large a replicated state each voter and learner can hold in memory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Capacities(Arc<KnownCapacities>);
 
@@ -40,8 +41,8 @@ impl Capacities {
         Self(Arc::new(KnownCapacities { own, memory, others: Mutex::default(), needed: Notify::new() }))
     }
 
-    /// The node with the smallest capacity, and that capacity. Each call makes the leader ask the other members again
-    /// soon.
+    /// Returns the voter or learner that can hold the smallest state, and its capacity. Each call also makes
+    /// [`Self::poll`] refresh the capacities of the other nodes soon.
     pub fn smallest(&self, cluster: &Cluster) -> (NodeName, Capacity) {
         self.0.needed.notify_one();
         let own = Capacity::of(self.0.memory.reading(), weight(cluster));
@@ -52,10 +53,11 @@ impl Capacities {
         }
     }
 
-    /// Polls the capacities of the other members forever, often while the state grows and rarely otherwise.
+    /// Asks the other voters and learners in an endless loop how large a state they can hold. It asks often while
+    /// [`Self::smallest`] is being called, and rarely otherwise.
     ///
-    /// `members` waits until this node leads, and returns the names and addresses of the members. `ask` returns `None`
-    /// for a node that does not answer, such as a node of the first release.
+    /// `members` waits until this node leads, and returns the names and addresses of the Raft members. `ask` queries
+    /// one node. It returns `None` if that node does not answer, for example because its release is too old.
     pub async fn poll<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
     where
         M: Future<Output = BTreeMap<NodeName, String>>,
@@ -73,8 +75,8 @@ impl Capacities {
             while let Some((name, answer)) = answers.next().await {
                 match answer {
                     Some(capacity) => _ = self.others().insert(name, capacity),
-                    // A silent node must hold the state when it returns. Its last memory usage is outdated by then, so
-                    // only its limit counts.
+                    // A node that does not answer must still hold the state when it returns. Its last report of memory
+                    // usage is outdated by then, so fall back to the capacity that its memory limit allows.
                     None => _ = self.others().entry(name).and_modify(|known| known.now = known.planned),
                 }
             }

@@ -1,5 +1,5 @@
-//! Wakes the streams of a runner only if a log entry concerns its node. Otherwise each entry would cost the leader time
-//! for every node of the cluster.
+//! Wakes the leader's tasks that serve a node only if a log entry concerns that node. If every entry woke the tasks of
+//! all nodes, its cost would grow with the size of the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,14 +11,15 @@ use tokio::sync::watch;
 
 use super::Control;
 
-/// One signal for each node that has a stream to this voter. Clones share them.
+/// One change notification for each node that is connected to this voter. It fires when a log entry concerns that node.
+/// Clones share the notifications.
 #[derive(Debug, Clone, Default)]
 pub struct NodeChanges(Arc<Mutex<BTreeMap<NodeName, watch::Sender<()>>>>);
 
 impl NodeChanges {
-    /// Subscribes to the changes that concern `node`. While this voter leads, it wakes the receiver after each change
-    /// of that node, of its sessions, of the version of the rules, or of the Raft members. Subscribe before you read
-    /// the state.
+    /// Subscribes to the changes that concern `node`. While this voter leads, it wakes the receiver if that node, its
+    /// sessions, the version of the state machine's rules or the Raft members change. Subscribe before you read the
+    /// state, so that no change is missed.
     pub fn subscribe(&self, node: &NodeName) -> watch::Receiver<()> {
         let mut signals = self.signals();
         if !signals.contains_key(node) {
@@ -33,7 +34,8 @@ impl NodeChanges {
 }
 
 impl Control {
-    /// Sends the signals of [`NodeChanges`] until the control plane ends.
+    /// Watches the replicated state while this node leads, and wakes the [`NodeChanges`] subscribers of each node that
+    /// has changed. It returns when Raft has stopped.
     pub async fn signal_node_changes(mut self) {
         let mut last_nodes = OrdMap::new();
         let mut last_common = None;

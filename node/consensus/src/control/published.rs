@@ -9,24 +9,25 @@ use tokio::time::Instant;
 use crate::storage::format::StoredMembership;
 use crate::types::LogId;
 
-/// The number of batches of events that a slow reader may fall behind. Beyond that, it gets an error instead of the
-/// oldest ones.
+/// The number of batches of events that a slow subscriber may fall behind. If it falls further behind, it loses the
+/// oldest batches and gets an error instead.
 pub const EVENT_BACKLOG: usize = 1024;
 
 /// The replicated state after a log entry was applied. A clone copies only a few pointers.
 #[derive(Debug, Clone)]
 pub struct Published {
-    /// The state of the rules.
+    /// The trees, nodes and mailboxes of the cluster.
     pub cluster: Cluster,
     /// The last applied entry. It is `None` before the first.
     pub applied: Option<LogId>,
     /// The members of the Raft group as of the last applied entry.
     pub membership: Arc<StoredMembership>,
-    /// When this node applied the newest stamp, on its monotonic clock. A new leader continues cluster time from there.
-    /// An entry without a stamp, such as a leader's first one, does not move it.
+    /// When this node applied the newest timestamp in the log, on its monotonic clock. If this node becomes the leader,
+    /// it continues the cluster's clock from that timestamp plus the time since this instant. Entries without a
+    /// timestamp, such as a leader's first one, do not change this field.
     pub at: Instant,
-    /// The number of commands and timed actions that have panicked in the rules since this process began. Each is a
-    /// bug, and raises an alert.
+    /// The number of commands and timers that have panicked in the state machine since this process began. Each panic
+    /// is a bug, and raises an alert.
     pub panics: u64,
 }
 

@@ -29,7 +29,8 @@ use super::service::Evidence;
 use super::types::{RaftId, Types, Voter};
 use super::wire::Introduction;
 
-/// The name and `host:port` of each configured voter. All of them must have the same list.
+/// The name and `host:port` of each voter in this node's configuration. All voters must be configured with the same
+/// list.
 pub type Configured = BTreeMap<NodeName, String>;
 
 /// The settings with which this node creates or joins a cluster.
@@ -39,13 +40,14 @@ pub struct BootstrapSettings {
     pub own: NodeName,
     /// The configured voters.
     pub configured: Configured,
-    /// Whether the node waits to be added. It then never creates a cluster.
+    /// Whether the node waits to be added to an existing cluster. It then never creates a cluster itself.
     pub joins: bool,
     /// The address of this node, for log messages.
     pub advertise: String,
-    /// Whether a sign of an existing cluster has arrived.
+    /// Whether a Raft message or a leader's announcement has shown that the cluster already exists.
     pub evidence: Evidence,
-    /// How long the only configured voter waits for such a sign before it creates a cluster.
+    /// How long a node that is the only configured voter waits for messages from an existing cluster, before it creates
+    /// a new one.
     pub listens: Duration,
 }
 
@@ -66,7 +68,8 @@ pub enum BootstrapError {
     Refused(#[source] Box<InitializeError<Types>>),
 }
 
-// A derived conversion would make the cause a source, and the message would then contain it twice.
+// This is not derived with `#[from]`. That would also make `fatal` the error's source, and a printed chain of errors
+// would show its text twice.
 impl From<Fatal<Types>> for BootstrapError {
     fn from(fatal: Fatal<Types>) -> Self {
         Self::Stopped(fatal)
@@ -80,11 +83,11 @@ pub enum Decision {
     Initialise(BTreeMap<RaftId, Voter>),
     /// Ask again later. The text gives the reason, for the log.
     Wait(String),
-    /// All voters are empty, but a new cluster cannot have that many.
+    /// No voter has data yet, but their number is not 1, 3, 5 or 7, so no cluster may be created.
     Refuse,
 }
 
-/// The answer of a voter, or the reason why there is none.
+/// A voter's description of itself, with its name and Raft id, or the reason why it did not answer.
 pub type IntroductionResult = Result<Introduction, String>;
 
 /// Decides whether to create the cluster. `answers` has one entry for each configured voter, including `own`. `exists`
@@ -158,7 +161,7 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
     let mut last_logged = String::new();
     let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
-        // The version of the rules plays no part in this decision.
+        // `rules` is only a placeholder here, because `decide` does not read it.
         let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
         let answers = ask(peers, configured, introduction).await;
         match decide(own, configured, &answers, evidence.cluster_exists()) {
@@ -201,7 +204,8 @@ async fn initialise(raft: &Raft, members: BTreeMap<RaftId, Voter>) -> Result<(),
     }
 }
 
-/// Waits for a committed membership. An uncommitted membership may still be lost, and must not be changed.
+/// Waits until this node knows a committed Raft membership. An uncommitted one is not enough, because it may still be
+/// lost, and Raft allows no change of members on top of it.
 async fn until_committed(raft: &Raft) -> Result<(), BootstrapError> {
     let mut metrics = raft.metrics();
     loop {

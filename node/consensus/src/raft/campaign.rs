@@ -21,8 +21,9 @@ use super::Raft;
 use super::types::{RaftId, Types, Vote};
 use super::votes::Election;
 
-/// Watches the current leader's process until Raft ends. `election` is the longest election timeout. On a slow network
-/// it is longer, which spaces the candidates further apart.
+/// Campaigns for leadership whenever the current leader's process dies, and runs until Raft ends. The followers
+/// campaign one after another. `election` is the longest election timeout, and the gap between two followers grows with
+/// it.
 pub async fn watch_leader(raft: Raft, credentials: Credentials, election: Duration, under_way: Election) {
     let own = *raft.node_id();
     let mut metrics = raft.server_metrics();
@@ -75,7 +76,8 @@ impl Followed {
     }
 }
 
-/// Returns true when this voter follows another leader, and false when Raft has ended.
+/// Waits until the leader that this voter follows differs from `followed`, and returns true. Returns false if Raft ends
+/// first.
 async fn changed(
     metrics: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     own: RaftId,
@@ -91,7 +93,8 @@ async fn changed(
     }
 }
 
-/// Returns the leader once its process is gone.
+/// Waits until the process of the followed leader has died, and returns that leader. Without a leader, it waits
+/// forever.
 async fn closed<'f>(credentials: &Credentials, followed: Option<&'f Followed>) -> &'f Followed {
     let Some(followed) = followed else { return std::future::pending().await };
     liveness::hold(credentials, &followed.name, &followed.address).await;
@@ -107,14 +110,15 @@ async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
     }
 }
 
-/// Campaigns up to two more times while there is no leader.
+/// Campaigns up to two more times if this voter's first campaign has produced no leader.
 ///
-/// The first candidate may lack the dead leader's last entry. It then loses, but it has voted for itself, and the next
-/// candidate may need that vote in this term. These further campaigns begin with a pre-vote, so they cannot depose a
-/// leader that was elected meanwhile.
+/// For example, the first candidate loses because it lacks the dead leader's last entry. It has voted for itself, so
+/// the second candidate may lack that vote in the same term and lose too. These further campaigns begin with a
+/// pre-vote, so they cannot depose a leader that was elected meanwhile.
 async fn campaign_again(raft: &Raft, election: Duration, under_way: &Election) {
     for _ in 0..2 {
-        // Wait half a spacing, to campaign between the turns of the other voters.
+        // The voters campaign one after another at fixed intervals. Wait half an interval, so that this retry does not
+        // collide with another voter's campaign.
         tokio::time::sleep(spacing(election) / 2).await;
         under_way.settled().await;
         if raft.server_metrics().borrow_watched().current_leader.is_some() || raft.trigger().elect(true).await.is_err()
@@ -124,8 +128,8 @@ async fn campaign_again(raft: &Raft, election: Duration, under_way: &Election) {
     }
 }
 
-/// How long a voter waits before it campaigns. The first hardly waits, and each later one leaves its predecessor time
-/// to win.
+/// How long a voter waits after the leader's death before it campaigns. `rank` is its position among the remaining
+/// voters. The first one hardly waits, and each later one leaves its predecessor time to win.
 fn turn(rank: u32, election: Duration) -> Duration {
     FIRST + spacing(election).saturating_mul(rank)
 }
@@ -134,9 +138,11 @@ fn spacing(election: Duration) -> Duration {
     SPACING.max(election / 12)
 }
 
-/// The first candidate's delay. It gives the kernel time to close the remaining sockets of the dead process.
+/// How long the first candidate waits after the leader's process has died. It gives the kernel time to close the
+/// remaining sockets of that process.
 const FIRST: Duration = Duration::from_millis(1);
-/// The shortest time between two candidates. It is enough for an election in a LAN, with its fsyncs.
+/// The shortest time between the campaigns of two voters after the leader has died. It is enough for an election in a
+/// LAN, including its fsyncs.
 const SPACING: Duration = Duration::from_millis(30);
 
 #[cfg(test)]

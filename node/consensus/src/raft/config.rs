@@ -1,4 +1,4 @@
-//! The configuration of openraft. Each value that differs from its default has its reason beside it.
+//! The configuration of openraft. A comment explains each setting that differs from openraft's default.
 
 use std::time::Duration;
 
@@ -11,12 +11,14 @@ pub struct RaftTimes {
     pub heartbeat: Duration,
     /// The shortest silence after which a follower campaigns.
     pub election_min: Duration,
-    /// The exclusive upper bound of the silence after which a follower campaigns. It is also the length of openraft's
-    /// leader lease, so a silent leader is replaced after at most twice this time.
+    /// The exclusive upper bound of the random election timeout. Openraft's leader lease, during which a follower
+    /// refuses other candidates, has the same length. A silent leader is therefore replaced after at most twice this
+    /// time.
     pub election_max: Duration,
 }
 
-/// The configuration for the cluster of this name. [`Config::validate`] checks that the timeouts fit together.
+/// Builds openraft's configuration for the cluster with the name `cluster`. Call [`Config::validate`] on the result to
+/// check that the timeouts fit together.
 pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
     let election_max = milliseconds(times.election_max);
     Config {
@@ -24,9 +26,10 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         heartbeat_interval: milliseconds(times.heartbeat),
         election_timeout_min: milliseconds(times.election_min),
         election_timeout_max: election_max,
-        // By default, a restarted leader campaigns at once. It could depose the leader that has replaced it.
+        // By default, a restarted leader tries to lead again at once. Turn that off, because it could depose the leader
+        // that has replaced it.
         enable_leader_restore: Some(false),
-        // A node that was cut off must not depose a healthy leader when it returns.
+        // With pre-votes, a node that was cut off cannot depose a healthy leader when it returns.
         enable_pre_vote: Some(true),
         // A voter whose disk ignores fsync may lose entries that it has acknowledged. With this setting, the leader
         // sends them again. Without it, an assertion in openraft would stop the leader.
@@ -35,17 +38,18 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         // counts toward no new quorum for a lost entry until it has stored that entry again. Meanwhile the entry has
         // one copy less, and a voter that lost its vote can vote twice in a term. No setting prevents that.
         allow_log_reversion: Some(true),
-        // `storage::retention` decides on snapshots and purges by bytes. Openraft only counts entries, and ignores
-        // their sizes and the needs of followers.
+        // Turn off openraft's own snapshots and purges, because it only counts entries. `storage::retention` triggers
+        // both instead, based on the bytes in the log and on the entries that followers still need.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // The log already limits each read for replication by bytes. This setting only limits the number of tiny
-        // entries.
+        // The most entries in one append. The log store already limits an append by bytes, so this matters only if the
+        // entries are tiny.
         max_payload_entries: 1000,
-        // If the queue to the state machine is full, Raft's core waits and answers no heartbeat. A large capacity is
-        // free, because only queued items take memory.
+        // Make the queue of work for the state machine very long. If it filled up, Raft's core would block and answer
+        // no heartbeat. The capacity costs nothing, because only queued items take memory.
         state_machine_channel_size: Some(1 << 20),
-        // Lets a majority that forms again after a split find a leader soon.
+        // A leader that has lost its majority alternates between silence and sending, each for this long. The silence
+        // lets the other voters elect a new leader, and the sending finds a majority that has returned.
         quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
         ..Config::default()
     }

@@ -11,12 +11,14 @@ use pando_supervision::{Cluster, Command};
 
 use crate::admission::members;
 
-/// The most members that the commands of one entry may touch together. It is the size limit of a tree.
+/// The most tree members that the commands of one log entry may touch together. It equals the largest size of a tree.
 const MOST: u64 = MAX_MEMBERS as u64;
-/// The number of messages whose handling costs about as much as changing one member.
+/// The number of messages that take about as long to apply as a change to one tree member. It converts the cost of
+/// commands with messages into the same unit as the others.
 const MESSAGES_A_MEMBER: u64 = 8;
 
-/// The number of leading commands that fit into one entry. The first command always fits.
+/// Counts how many commands from the front of `commands` can share one log entry without making it slow to apply. The
+/// first command always counts, however costly it is.
 pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command>) -> usize {
     let mut sum = 0;
     let fits = |(position, command): &(usize, &Command)| {
@@ -26,7 +28,7 @@ pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command
     commands.enumerate().take_while(fits).count()
 }
 
-/// An estimate of the members that a command touches.
+/// Estimates the cost of applying a command, as the number of tree members that it touches.
 fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let of_tree = |tree: &TreeName| cluster.trees.get(tree).map_or(1, |spec| members(&spec.root));
     let at =

@@ -7,8 +7,8 @@ use openraft::errors::Fatal;
 
 use super::types::Types;
 
-/// The reason why Raft has stopped. For a storage error it is Pando's own text, which names the file, the cause and the
-/// remedy. Openraft's prefix names none of them, and is left out.
+/// Returns the reason why Raft has stopped, for the operator. For a storage error, this is only Pando's own message,
+/// which names the file, the cause and the remedy. The prefix that openraft adds to it is left out.
 pub fn reason(fatal: &Fatal<Types>) -> String {
     match fatal.source().and_then(|source| source.downcast_ref::<AnyError>()) {
         Some(cause) => cause.clone().with_type(None::<&str>).to_string().replace("; source: ", ": "),

@@ -30,7 +30,8 @@ const TIMES: RaftTimes = RaftTimes {
     election_max: Duration::from_secs(1),
 };
 
-/// A voter for tests. The voter with Raft id 2 is named `n2`, and claims to know the rules up to version 2.
+/// A Raft voter for tests. Its Raft id also sets its name and the version of the state machine's rules that it reports:
+/// id 2 means the name `n2` and version 2.
 pub(super) struct TestVoter {
     pub name: NodeName,
     pub address: String,

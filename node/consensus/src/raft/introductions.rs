@@ -1,5 +1,5 @@
-//! Sends the requests that work without the receiver's Raft id. They ask a node to introduce itself, or announce that a
-//! cluster exists.
+//! Sends the Raft requests that work without knowing the receiver's Raft id. They ask a node for its name and id, or
+//! announce that a cluster exists.
 
 use std::io;
 use std::time::Duration;
@@ -23,23 +23,24 @@ pub(super) async fn send_request(
     call(peers, Lane::Session, name, address, request).await
 }
 
-/// Asks a node for its name, its Raft id and the version of its rules.
+/// Asks a node for its name, its Raft id and the newest version of the state machine's rules that it knows.
 pub(super) async fn introduce(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     introduction(send_request(peers, name, address, Request::WhoAreYou).await?)
 }
 
-/// Works like [`introduce`], but dials only this exact address of the node.
+/// Asks a node for its name and Raft id like [`introduce`], but tries only `address`, and no other known address of the
+/// node.
 pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     introduction(call(peers, Lane::Probe, name, address, Request::WhoAreYou).await?)
 }
 
-/// Works like [`introduce`] for a node that is about to be added. The node counts as empty if its log comes only from
-/// an earlier addition that was never committed.
+/// Works like [`introduce`] for a node that is about to be added to the Raft group. The node may have log entries from
+/// an earlier attempt to add it that was never committed. It is then still reported as not initialised.
 pub(super) async fn introduce_new_member(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     let mut introduced = introduce(peers, name, address).await?;
     if introduced.initialised {
         let asked = send_request(peers, name, address, Request::HaveYouTakenPart).await;
-        // An older program does not know this request. The node then counts as initialised.
+        // An older release cannot answer whether it was ever a committed member. Such a node counts as initialised.
         introduced.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
     }
     Ok(introduced)

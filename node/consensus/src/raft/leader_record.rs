@@ -1,4 +1,5 @@
-//! Records the leader and the members in the replicated state whenever they change, so that events can report it.
+//! Records the leader and the Raft members in the replicated state whenever they change, so that each change shows up
+//! in the cluster's events.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use pando_node_host::directory::Directory;
@@ -7,7 +8,8 @@ use pando_supervision::{Command, ReportedLeadership};
 use super::Raft;
 use crate::control::{Control, members_of};
 
-/// Runs until Raft ends. Only the leader proposes a record.
+/// Writes the current leader and Raft members to the replicated state whenever they change, but only while this node
+/// leads. Runs until Raft ends.
 pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
     let mut metrics = raft.server_metrics();
     let mut leadership = control.leadership.clone();
@@ -15,16 +17,18 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
         if let Some(members) = members_of(&stored).filter(|_| leads) {
-            // Update the directory directly. If the only voter has changed its address, its runner cannot reach it to
-            // get the members.
+            // Update this node's list of voter addresses directly. The list normally arrives over the node's session.
+            // But if the only voter has changed its address, the node would keep dialling the old one and never get the
+            // list.
             directory.learn(members.clone());
             let mut now = ReportedLeadership { leader: Some(control.own.clone()), ..ReportedLeadership::default() };
             for member in members.members {
-                // A name occurs twice while a voter that lost its data is replaced.
+                // Merge Raft members of the same name. While a voter that lost its data is replaced, its name has both
+                // an old and a new Raft id.
                 *now.members.entry(member.name).or_default() |= member.votes;
             }
             if *control.published.borrow().cluster.head.leadership != now {
-                // If this node no longer leads, the next leader proposes its own record.
+                // Ignore a failure. It means that this node no longer leads, and the next leader records itself anyway.
                 _ = control.propose(Command::Stand(now)).await;
             }
         }

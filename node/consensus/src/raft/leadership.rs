@@ -1,4 +1,4 @@
-//! Derives the leader from Raft's metrics, and proves on request that this node still leads.
+//! Derives the current leader from Raft's metrics, and confirms with a majority on request that this node still leads.
 
 use std::time::Duration;
 
@@ -18,9 +18,10 @@ use crate::control::{Leader, Leadership, Proof, ProofRequest, Published, QuorumC
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
-/// The most requests that one proof of leadership answers.
+/// The most waiting requests to confirm this node's leadership that are served together by one round of heartbeats.
 const REQUESTS_PER_PROOF: usize = 4_096;
-/// A membership change is given up if no entry is committed for this long, so that its caller gets an answer.
+/// A membership change is given up if Raft commits no entry for this long, so that the request for it does not hang
+/// forever.
 const LONGEST_STALL: Duration = Duration::from_secs(30);
 
 /// Follows Raft's metrics and the applied state, and publishes who leads. If no majority has answered this leader for
@@ -41,8 +42,8 @@ pub async fn follow(
     silence: Duration,
     state_ended: CancellationToken,
 ) -> Result<(), String> {
-    // On a leader, the server metrics change only with the leadership or the members. The full metrics change with
-    // every entry and heartbeat.
+    // Raft has two kinds of metrics. The loop mostly waits on `server_metrics`, which on a leader change only with the
+    // leadership or the members. `metrics` would wake it for every entry and heartbeat.
     let mut server_metrics = raft.server_metrics();
     let mut metrics = raft.metrics();
     let mut leader_term = LeaderTerm::default();
@@ -50,7 +51,7 @@ pub async fn follow(
         if let Err(fatal) = &metrics.borrow_watched().running_state {
             return Err(reason(fatal));
         }
-        // Each value is marked as seen when it is read, so a later change causes another pass of the loop.
+        // `borrow_and_update` marks each watched value as seen, so any later change wakes the `select!` below.
         let seen = server_metrics.borrow_and_update().clone();
         let before = leadership.borrow().clone();
         let votes = votes(&seen, is_founding_voter, &known.borrow_and_update());
@@ -71,9 +72,10 @@ pub async fn follow(
             biased;
             () = state_ended.cancelled() => return Err(why_ended(&raft, STATE_ENDED)),
             changed = server_metrics.changed() => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
-            // Without a leader, watch for a majority that answers again.
+            // While no leader is known, also wake on the full metrics. They show when a majority answers this node
+            // again.
             changed = metrics.changed(), if is_unnamed => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
-            // A new leader waits for its first entry to be applied.
+            // If this node was just elected, wake on changes of the state, to notice when its first entry is applied.
             changed = published.changed(), if is_beginning => if changed.is_err() { return Err(why_ended(&raft, STATE_ENDED)) },
             changed = known.changed() => if changed.is_err() { return Err("the directory has ended".into()) },
             () = silence_begins => {}
@@ -81,7 +83,7 @@ pub async fn follow(
     }
 }
 
-/// The fatal error of Raft's core, which also ends the state machine. Returns `otherwise` if there is none.
+/// Returns the message of the fatal error that has stopped Raft's core, or `otherwise` if Raft reports no such error.
 fn why_ended(raft: &Raft, otherwise: &str) -> String {
     let metrics = raft.metrics();
     let state = &metrics.borrow_watched().running_state;
@@ -105,7 +107,8 @@ fn votes(server_metrics: &RaftServerMetrics<Types>, is_founding_voter: bool, kno
     if known.denies(own, index) {
         return false;
     }
-    // The cluster may have announced that this node votes before the entry of that membership has arrived.
+    // Also trust the list of members that the leader has sent. It may name this node as a voter before the log entry
+    // with that membership has arrived here.
     let is_announced = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
     match index {
         None => is_founding_voter,
@@ -132,7 +135,8 @@ fn read(
             *leader_term = LeaderTerm::default();
             false
         }
-        // Once an entry of this term is applied, so are all entries of earlier terms.
+        // Count this node as the leader only once it has applied an entry of its own term. Its state then includes all
+        // entries of earlier terms.
         Some(id) => {
             if leader_term.id != Some(id) {
                 *leader_term = LeaderTerm { id: Some(id), ready: None, quorum_acked: None };
@@ -142,7 +146,8 @@ fn read(
                 leader_term.ready = Some(id);
                 epoch += 1;
             }
-            // Until the first heartbeat is answered, the election counts as the majority's answer.
+            // Find out when a majority last answered this leader. Before the first answer to a heartbeat, use the time
+            // of the election.
             let quorum_acked = raft.metrics().borrow_watched().last_quorum_acked;
             let quorum_acked = quorum_acked.map(|quorum_acked| moment(*quorum_acked));
             let quorum_acked = quorum_acked.or(leader_term.quorum_acked).unwrap_or_else(Instant::now);
@@ -186,8 +191,8 @@ fn report(before: &Leadership, now: &Leadership) {
     }
 }
 
-/// Answers requests for a proof of leadership. One proof serves all requests of the same kind that wait when it begins.
-/// Each proof runs in a task of its own, because it may take a while.
+/// Answers requests to confirm that this node still leads. One round of heartbeats serves all waiting requests of the
+/// same [`Proof`] kind. Each round runs in a task of its own, because it may take a while.
 pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit: Duration) {
     let mut waiting = Vec::new();
     while requests.recv_many(&mut waiting, REQUESTS_PER_PROOF).await > 0 {
@@ -198,11 +203,13 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
             if requests.is_empty() {
                 continue;
             }
-            // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
+            // A lease renewal may have to wait for the running round of heartbeats and then for the next one. So it
+            // gets three times the time limit of a linearizable read.
             let raft = raft.clone();
             let limit = if proof_kind == Proof::Linearizable { limit } else { limit * 3 };
             drop(tokio::spawn(async move {
-                // Openraft's wait for the entries to be applied has no time limit of its own.
+                // Add an outer timeout, because openraft waits without a time limit for committed entries to be
+                // applied.
                 let proven =
                     tokio::time::timeout(limit * 2, is_proven(&raft, proof_kind, limit)).await.unwrap_or(false);
                 for request in requests {
@@ -224,10 +231,11 @@ pub fn quorum_check(raft: &Raft, within: Duration) -> QuorumCheck {
     })
 }
 
-/// Waits for `writing` without a fixed deadline, because slow disks or links may delay it.
+/// Awaits `writing`, a write to the Raft log, for as long as Raft makes progress. There is no fixed deadline, because
+/// slow disks or links may delay the write.
 ///
-/// This gives up if no majority has answered for `silence`, or if nothing was committed for [`LONGEST_STALL`]. The
-/// error is the time that it has waited.
+/// This gives up if no majority has answered for `silence`, or if nothing was committed for [`LONGEST_STALL`]. It then
+/// returns the time that it has waited as the error.
 pub(super) async fn while_quorum_answers<T>(
     raft: &Raft,
     silence: Duration,
@@ -268,14 +276,15 @@ async fn while_moving<T>(
     }
 }
 
-/// Proves leadership with a round of heartbeats. Openraft's leader lease is not enough, because voters that see the
-/// leader's connection close elect a successor before that lease ends.
+/// Confirms with a round of heartbeats that this node still leads. Openraft's leader lease cannot replace that round,
+/// because voters that see the leader's connection close elect a successor before that lease ends.
 async fn is_proven(raft: &Raft, proof_kind: Proof, limit: Duration) -> bool {
     let now = proof_kind == Proof::Linearizable;
     let option =
         LinearizerOption::new(Some(Duration::ZERO), proof_kind != Proof::NextHeartbeat).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
-        // A beat need not wait until the newest entries are applied. It only needs the entries of earlier leaders.
+        // To renew leases, this leader need not apply its newest entries first. It is enough that it has applied one
+        // entry of its own term, and with it all entries of earlier leaders.
         Ok(linearizer)
             if !now
                 && linearizer

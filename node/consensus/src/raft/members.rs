@@ -42,23 +42,27 @@ use super::{Raft, questions};
 use crate::control::{ChangeRequest, NotChanged, Published, members_of};
 use crate::storage::format::StoredMembership;
 
-/// The task that changes the members. It runs on every voter, but acts only on the leader.
+/// The task that adds, promotes and removes Raft members. It runs on every voter, but acts only on the leader.
 pub struct MembershipTask {
     /// The Raft instance.
     pub raft: Raft,
     /// Sends requests to other nodes.
     pub peers: Peers,
-    /// The configured voters. The leader announces the cluster to each of them that is not a member.
+    /// The voters in this node's configuration. If one of them is not a Raft member, the leader notifies it that the
+    /// cluster exists, so that it does not create a second one.
     pub configured: Configured,
-    /// The lease plus its margin. If a session gets no answer for this long, its lease has ended on the runner too.
+    /// The length of a lease plus its safety margin. A voter that has lost its data is replaced only after this time,
+    /// when the lease of its old session has certainly ended.
     pub session_is_over: Duration,
-    /// The state, which has the sessions of the nodes and the version of the rules.
+    /// The replicated state. This task reads the sessions of the nodes from it, and the version of the state machine's
+    /// rules that a new member must know.
     pub published: watch::Receiver<Published>,
     /// The requests of operators.
     pub changes: mpsc::Receiver<ChangeRequest>,
 }
 
-/// The time of the last failed attempt to reach each member at a new address.
+/// For each Raft member and the new address that it advertises, the time of the last failed attempt to store that
+/// address.
 type TriedMoves = BTreeMap<(RaftId, String), Instant>;
 type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
@@ -84,7 +88,8 @@ impl MembershipTask {
             let ChangeRequest { change, mut reply } = request;
             let changed = tokio::select! {
                 biased;
-                // The caller has given up. The next periodic check finishes a change that is half done.
+                // Nobody waits for the answer any more, so stop here. If the membership change is half done, the next
+                // periodic `repair` finishes it.
                 () = reply.closed() => continue,
                 changed = self.change(&change) => changed,
             };
@@ -117,8 +122,8 @@ impl MembershipTask {
             let step = next_step(change, &now);
             let written = match step.clone() {
                 Step::Done => return Ok(changed),
-                // The reason for a refusal may go away, so retry until the deadline. A node that has just started soon
-                // answers, and a learner catches up.
+                // Report a refusal only after the deadline, and retry until then. Its reason may go away: a node that
+                // has just started soon answers, and a learner catches up.
                 Step::Refuse(why) if is_late => return Err(NotChanged::Refused(why)),
                 Step::Refuse(_) => {
                     tokio::time::sleep(PAUSE).await;
@@ -130,8 +135,8 @@ impl MembershipTask {
                 }
                 Step::HandOver => {
                     let moved = questions::transfer(&self.raft, now.leader, None, RETRY_FOR).await;
-                    // If the transfer has not failed clearly, the election may still be running, or another voter may
-                    // have won it. The next leader then removes this node.
+                    // Report a failed transfer of leadership only if this node still leads. Otherwise answer
+                    // `NotLeader`, so that the request to remove this node is repeated on the next leader.
                     let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
                     return Err(match moved {
                         Err(why) if still_leads => {
@@ -158,7 +163,8 @@ impl MembershipTask {
                     info!(name = %change.name(), ?step, "the membership is changed");
                     changed = true;
                 }
-                // Another change may have come in between, or the new node may still be starting.
+                // Retry a refusal until the deadline. Another membership change may have come in between, or the new
+                // node may still be starting.
                 Err(NotChanged::Refused(why)) if !is_late => {
                     tracing::debug!(why, "a change of members is tried again");
                     tokio::time::sleep(PAUSE).await;
@@ -168,8 +174,9 @@ impl MembershipTask {
         }
     }
 
-    /// Asks every member whether it is up, and which rules it knows. Heartbeats are not enough, because a member that
-    /// died a moment ago still counts as answering them.
+    /// Asks every other Raft member directly whether it is up and which version of the state machine's rules it knows,
+    /// and records the answers in `now`. Raft's heartbeats are not enough, because a member that died a moment ago
+    /// still counts as answering them.
     async fn probe_members(&self, now: &mut MembershipView) {
         let mut asked = Vec::new();
         for (place, member) in now.members.iter().enumerate().filter(|(_, member)| member.raft_id != now.leader) {
@@ -214,7 +221,8 @@ impl MembershipTask {
         let vote = ChangeMembers::AddVoterIds([new].into());
         match instead_of {
             None => self.write(vote, true, entry).await,
-            // The lost id is removed completely. No node has it any more, so it must not stay as a learner.
+            // Promote the new Raft id and remove the old one in a single change. The old id belonged to data that is
+            // lost, so it is not kept as a learner.
             Some(old) => {
                 let both = vec![vote, ChangeMembers::RemoveVoters([old].into())];
                 self.write(ChangeMembers::Batch(both), false, entry).await
@@ -259,15 +267,17 @@ impl MembershipTask {
             (is_joint && effective.log_id() == committed.log_id()).then_some(*effective.log_id())
         };
         let Some(entry) = half_done.filter(|_| self.membership_view().is_some()) else { return };
-        // A voter that was being removed stays as a learner. A repeated request removes it.
+        // This empty change makes openraft leave the joint configuration. A voter that was being removed stays as a
+        // learner, until the request to remove it is repeated.
         match self.write(ChangeMembers::AddVoterIds(BTreeSet::new()), true, entry).await {
             Ok(()) => info!("finished a change of members that was left half done"),
             Err(error) => tracing::debug!(%error, "a change of members is still half done"),
         }
     }
 
-    /// Repairs the membership without an operator. This is the periodic check. `first_seen` records since when each
-    /// member's name has answered with its present Raft id.
+    /// The periodic check that repairs the Raft membership without an operator. It finishes half-done changes, stores
+    /// new addresses, and replaces members that have lost their data. `first_seen` records when each pair of node name
+    /// and Raft id first answered.
     async fn repair(&self, first_seen: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
         self.finish().await;
         let Some(mut now) = self.membership_view() else { return first_seen.clear() };
@@ -283,12 +293,13 @@ impl MembershipTask {
                 report(&name, &actual, &now);
             }
             first_seen.insert(key, since);
-            // Count only sessions with a lease. A child that survives a disconnect may run on after its lease, but it
-            // takes no part in Raft.
+            // Replace the voter only once its old session has ended, so that at most its new session has a lease.
+            // Sessions without a lease are not counted. Their children may still run, but take no part in Raft.
             let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
             let is_over = since.elapsed() >= self.session_is_over && leases <= 1;
             for step in replacement(&name, &actual, is_over, &now) {
-                // Each step builds on the membership that the last one has written.
+                // Read the membership again, because the previous step has changed it and each write must name the
+                // current one.
                 let Some(entry) = self.membership_view().map(|now| now.entry) else { return };
                 match self.replace(&name, &step, entry).await {
                     Ok(()) => info!(%name, ?step, "a member that lost its data is replaced"),
@@ -301,8 +312,8 @@ impl MembershipTask {
         }
     }
 
-    /// Stores the address that a member advertises, if it has moved there. `tried` holds the moves that failed a moment
-    /// ago.
+    /// Updates the stored address of each Raft member that advertises a new one and answers there. `tried` holds the
+    /// updates that failed a moment ago, which are skipped for now.
     async fn follow_moves(&self, now: &MembershipView, tried: &mut TriedMoves) {
         tried.retain(|_, at| at.elapsed() < MOVE_AGAIN);
         for member in &now.members {
@@ -332,7 +343,8 @@ impl MembershipTask {
         if !probe(&self.peers, name, address).await.is_ok_and(|introduced| introduced.raft_id == *raft_id) {
             return Err(NotChanged::Refused(format!("it does not answer at {address}")));
         }
-        // If the data folder was copied, the original answers at the stored address and advertises that again.
+        // Refuse the new address if the node also still runs at the stored one. That happens if its data folder was
+        // copied: the original answers this request, and thereby advertises the stored address again.
         if probe(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
             return Err(NotChanged::Refused("another process with its name runs at the stored address".into()));
         }
@@ -353,8 +365,8 @@ impl MembershipTask {
         }
     }
 
-    /// Asks for the Raft id of each member that does not answer heartbeats, or whose name occurs twice in the
-    /// membership.
+    /// Asks the Raft members that may have lost their data for their current Raft id. These are the members that do not
+    /// answer heartbeats, and those whose name occurs twice in the membership.
     async fn ask_silent(&self, now: &MembershipView) -> Vec<(NodeName, Introduction)> {
         let is_twice = |name: &NodeName| now.members.iter().filter(|member| member.name == *name).count() > 1;
         let silent = now.members.iter().filter(|m| m.answers != Some(true) || is_twice(&m.name));
@@ -369,8 +381,9 @@ impl MembershipTask {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Announces the cluster and its members to the configured voters that are not members, and to members that have
-    /// lost their data. Their configuration may be outdated.
+    /// Sends the current list of Raft members to the nodes that might otherwise create a second cluster from an
+    /// outdated configuration. These are the configured voters that are not members, and the members that have lost
+    /// their data.
     fn announce_cluster(&self, now: &MembershipView, introduced: &[(NodeName, Introduction)]) {
         let Some(members) = members_of(&StoredMembership::clone(
             self.raft.server_metrics().borrow_watched().committed_membership_config.as_ref(),
@@ -406,15 +419,15 @@ fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
 
 /// The time between two periodic checks.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A refused change is retried for this long. Together with one request and one write, that stays below the 4 s for
-/// which the API tries a leader.
+/// A refused membership change is retried for this long. With one more request to a node and one write to the log, the
+/// total stays below the 4 s that the API waits for the leader.
 const RETRY_FOR: Duration = Duration::from_millis(1_500);
-/// The pause before a member is tried again at a new address. Each failed attempt delays other changes by up to a
-/// second.
+/// The pause after a failed attempt to reach a Raft member at its new address. The pause is needed because each failed
+/// attempt delays other membership changes by up to a second.
 const MOVE_AGAIN: Duration = Duration::from_secs(5);
-/// The pause between two attempts at a requested change.
+/// The pause between two attempts at a membership change that an operator has requested.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A change that waits to be committed is given up if no majority has answered for this long.
+/// The leader stops waiting for a membership change to be committed if no majority has answered for this long.
 const WRITE: Duration = Duration::from_millis(1_200);
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!   snapshot   one stream, in chunks of at most 1 MiB; its deadline counts from the last progress
 //! ```
 //!
-//! Openraft keeps a call alive past its own deadline, so each call here needs a limit.
+//! Openraft does not cancel a call whose deadline has passed, so each call here has a timeout of its own.
 //!
 //! The server side is [`super::service`].
 
@@ -50,14 +50,14 @@ use crate::storage::snapshot::Snapshot;
 pub struct Deadlines {
     /// The time limit for opening a stream.
     pub open: Duration,
-    /// The time limit for a heartbeat or a pre-vote, which touch no disk. Three round trips of the connection are
-    /// added.
+    /// The time limit for a heartbeat or a pre-vote, whose answers need no disk write. Three round-trip times of the
+    /// connection are added to it.
     pub prompt: Duration,
-    /// The longest wait for an answer while the transfer makes no progress. It is long because the voter's disk may be
-    /// slow, and sending everything again would not help. A dead voter is noticed much sooner, because its connection
-    /// ends.
+    /// How long to wait for a voter's answer while no data moves. It is long because the voter's disk may be slow, and
+    /// sending everything again would not help. A dead voter is noticed much sooner, because its connection ends.
     pub silence: Duration,
-    /// Whether heartbeats are frequent enough to carry the commit index, so that it needs no append of its own.
+    /// Whether heartbeats are frequent enough to bring followers the commit index. If so, the leader sends no empty
+    /// append just to announce that index.
     pub heartbeats_carry_commits: bool,
 }
 
@@ -80,20 +80,22 @@ pub struct Network {
     pub peers: Peers,
     /// How long requests may take.
     pub deadlines: Deadlines,
-    /// The state of the current election, which can delay this voter's campaigns.
+    /// Tracks whether an election is under way. This voter sends no pre-votes meanwhile, so that it does not interrupt
+    /// it.
     pub election: Election,
     /// Counts the progress of slow transfers of the log.
     pub progress: Progress,
 }
 
-/// The client for one voter on one lane.
+/// The Raft client for one other voter. It uses either the connection for heartbeats or the one for all other Raft
+/// requests.
 #[derive(Debug)]
 pub struct Link {
     peers: Peers,
     deadlines: Deadlines,
     lane: Lane,
     to: RaftId,
-    // This is `None` only for openraft's default value of a member.
+    // The name of the voter. It is `None` only in the default value that openraft requires of its node type.
     name: Option<NodeName>,
     address: String,
     election: Election,
@@ -137,7 +139,8 @@ impl Link {
         self.peers.open(self.lane, channel, self.name()?, &self.address, limit).await
     }
 
-    /// The time for an answer that needs no disk. It grows with the round trip, and so with the queues on the way.
+    /// The time limit for a request whose answer needs no disk write. It includes three round-trip times of the
+    /// connection, so it grows if the network is congested.
     async fn prompt_limit(&self) -> io::Result<Duration> {
         let connection = self.peers.connection(self.lane, self.name()?, &self.address, self.deadlines.prompt).await?;
         Ok(self.deadlines.prompt + connection.rtt() * 3)
@@ -162,8 +165,8 @@ impl Link {
         }
     }
 
-    /// Sends one heartbeat and reads its answer. Each follower gets twenty a second, so they share one stream. A new
-    /// stream for each would waste packets and tasks.
+    /// Sends one heartbeat and reads its answer. A follower gets up to twenty heartbeats a second, so they all reuse
+    /// one stream. A new stream for each would waste packets and tasks.
     async fn send_heartbeat(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
         timeout(self.prompt_limit().await?, self.heartbeat_without_limit(request)).await?
     }
@@ -185,7 +188,8 @@ impl Link {
         let (mut writer, mut reader) = stream;
         writer.send_unchanged(frames).await?;
         let result = wire::append_result(reader.expect::<AppendAnswer>().await?).map_err(io::Error::other)?;
-        // After a conflict or a higher vote, the follower reads nothing more from this stream.
+        // Keep the stream for the next heartbeat only after a success. After a conflict or a higher vote, the follower
+        // reads nothing more from it.
         self.heartbeats = result.is_ok().then_some((writer, reader));
         Ok(result)
     }
@@ -197,7 +201,8 @@ impl Link {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
         let sent = Arc::new(AppendCounts::default());
         let watch = self.watch(&writer);
-        // Only the first append of a stream can repeat entries, because each later one continues the one before it.
+        // Check the first append of the stream for entries that the follower already has, and leave those out. Later
+        // appends need no check, because each continues where the one before it ended.
         let mut first = Some(self.duplicate());
         let requests = Box::pin(requests.then(move |request| {
             let link = first.take();
@@ -214,15 +219,17 @@ impl Link {
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
     }
 
-    /// Shortens a large append if the follower already has most of it.
+    /// Asks the follower whether it already has most of a large append, and if so removes those entries from the
+    /// request.
     ///
-    /// A new leader searches for the end of each follower's log with appends that carry entries. It renews no lease
-    /// before that search has ended, and on a slow link one large entry can take as long as a lease.
+    /// A new leader finds the end of each follower's log by sending appends, which often repeat known entries. It can
+    /// renew no lease until then. On a slow link, one needless large entry could take long enough for leases to expire.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
         let Some(position) = entry_to_probe(&request.entries) else { return request };
         let prev_log_id = Some(request.entries[position].log_id);
         let probe = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
-        // After any other result, send the whole append, so that openraft sees the follower's answer to it.
+        // Drop the leading entries only if the follower confirms that it has them. After any other result, send the
+        // whole append, so that openraft sees the follower's answer to it.
         if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&probe)).await {
             request.entries.drain(..=position);
             request.prev_log_id = prev_log_id;
@@ -230,7 +237,8 @@ impl Link {
         request
     }
 
-    /// Sends one append on a stream of its own, because a conflict ends a stream.
+    /// Sends one empty append to test whether the follower has a certain entry. It uses a separate stream, because the
+    /// follower ends a stream once it has reported a conflict on it.
     async fn ask(&self, probe: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (mut writer, mut reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
         writer.send_unchanged(&encode(self.to, probe)?).await?;
@@ -253,8 +261,8 @@ impl Link {
     }
 }
 
-/// The last position at which the entries from there to the end exceed [`SENT_UNASKED`] bytes. It is `None` if the
-/// whole append is smaller.
+/// Picks the entry to ask a follower about before a large append is sent. It is the latest entry that, together with
+/// those after it, exceeds [`SENT_UNASKED`] bytes. Returns its position, or `None` if the whole append is smaller.
 fn entry_to_probe(entries: &[Entry]) -> Option<usize> {
     let mut bytes = 0;
     entries.iter().rposition(|entry| {
@@ -289,11 +297,12 @@ impl TransferWatch {
     }
 }
 
-/// Writes appends as openraft produces them. If one cannot be sent, the stream is reset, which also ends the answers.
+/// Writes appends to a follower's stream as openraft produces them. If one cannot be sent, the stream is reset, which
+/// also stops the reader of the answers.
 ///
-/// An empty append that follows other appends carries only the commit index. The next append and each heartbeat carry
-/// that too, so the empty one waits to be replaced. Under load this saves each follower every second append, and in a
-/// quiet cluster it saves a wakeup.
+/// After the first append, an empty one only announces the commit index. It is held back and dropped if another append
+/// follows, because every append and heartbeat carries that index too. Under load this halves the number of appends,
+/// and in a quiet cluster it saves the follower a wakeup.
 async fn send_appends(
     to: RaftId,
     requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
@@ -301,7 +310,7 @@ async fn send_appends(
     sent: Arc<AppendCounts>,
     deadlines: Deadlines,
 ) {
-    // The stream may end while an empty append waits, and it is polled again afterwards.
+    // Fuse `requests`, because the loop below may poll it again after it has ended.
     let mut requests = requests.fuse();
     let mut next = requests.next().await;
     while let Some(request) = next.take() {
@@ -315,14 +324,17 @@ async fn send_appends(
                 continue;
             }
         }
-        // Count the request before it is written, so that no answer can arrive for an uncounted request.
+        // Count the request before writing it, so that the reader of the answers never gets more answers than it
+        // expects.
         sent.requests.fetch_add(1, Ordering::SeqCst);
         sent.another.notify_one();
         let written = match encode(to, &request) {
-            // This needs no limit: the append is counted, so the reader of the answers ends this task after a silence.
+            // This write needs no timeout. The reader of the answers already expects an answer to this append, and
+            // aborts this task if the transfer stalls.
             Ok(frames) => writer.send_unchanged(&frames).await.map_err(io::Error::from),
             Err(error) => {
-                // An entry that exceeds a frame can never be replicated, so the proposer must never write one.
+                // Encoding fails if an entry exceeds the size limit of a frame. Such an entry can never be replicated,
+                // so it is a bug if one is in the log.
                 tracing::error!(%error, "an append cannot be sent");
                 Err(error)
             }
@@ -349,7 +361,7 @@ fn encode(to: RaftId, request: &AppendEntriesRequest<Types>) -> io::Result<Vec<u
 #[derive(Default)]
 struct AppendCounts {
     requests: AtomicU64,
-    /// Wakes the reader of the answers after each request.
+    /// Notified after each request, so that the task that reads the follower's answers starts its timeout.
     another: Notify,
 }
 
@@ -367,7 +379,8 @@ impl AppendAnswers {
         loop {
             let due = self.sent.requests.load(Ordering::SeqCst) > self.received;
             let answer = self.reader.next::<AppendAnswer>();
-            // Use a timeout only if an answer is due. A timer would wake an idle leader for nothing.
+            // Use a timeout only while an append is unanswered. Otherwise the timer would wake an idle leader for
+            // nothing.
             let answer = match due {
                 true => self.watch.unless_silent(answer).await,
                 false => tokio::select! {
@@ -383,7 +396,8 @@ impl AppendAnswers {
                         Ok(result) => result,
                         Err(why) => return Some((Err(unreachable(&io::Error::other(why))), None)),
                     };
-                    // After a conflict or a higher vote, the follower reads nothing more from this stream.
+                    // Continue reading only after a success. After a conflict or a higher vote, the follower handles no
+                    // more appends on this stream.
                     let rest = result.is_ok().then_some(self);
                     return Some((Ok(result), rest));
                 }
@@ -421,8 +435,9 @@ impl NetStreamAppend<Types> for Link {
 impl NetVote<Types> for Link {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
-        // Return the answer only after this candidate's own vote is on disk. A winner must wait for that anyway, and
-        // openraft would count a later wait as lost contact with its majority.
+        // Hold back the voter's answer until this candidate's own vote is on disk. It cannot lead before that anyway.
+        // If it won first and then waited for the disk, openraft would count that time as lost contact with the
+        // majority.
         self.election.written().await;
         answer
     }
@@ -451,7 +466,8 @@ impl NetTransferLeader<Types> for Link {
 
 impl NetBackoff<Types> for Link {
     fn backoff(&self) -> Option<Backoff> {
-        // The pool of peers has pauses of its own after failed dials.
+        // A constant pause between retries is enough, because the connection pool backs off by itself after failed
+        // dials.
         Some(Backoff::new(std::iter::repeat(BACKOFF)))
     }
 }
@@ -496,8 +512,8 @@ impl Link {
     }
 }
 
-/// Sends a whole snapshot. This fails only if the snapshot cannot be read. If the receiver stops reading, its last
-/// report or its silence gives the reason.
+/// Sends a snapshot to a follower in chunks. This fails only if the snapshot cannot be read from disk. A failed send is
+/// not reported here, because `receive_progress` gets the reason from the follower or times out.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn send_chunks(envelope: Envelope, snapshot: Snapshot, mut writer: FrameWriter) -> io::Result<()> {
     let mut taken = writer.send(&envelope).await.is_ok();
@@ -532,18 +548,20 @@ fn unexpected_answer(answer: &Answer) -> RpcError {
     RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
 }
 
-/// The smallest value of [`Deadlines::silence`]. It is far longer than an fsync of any disk that still works.
+/// The lower bound of [`Deadlines::silence`], the wait for a voter's answer while no data moves. It is far longer than
+/// an fsync on any disk that still works.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(60);
-/// While an answer is overdue, the leader checks this often whether the transfer makes progress.
+/// While the leader waits for a follower's answer, it checks this often whether data still moves on the connection.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A follower learns the commit index within this time, which bounds the age of the state that it serves. Heartbeats at
-/// this interval or a shorter one are enough for that.
+/// A follower should learn a new commit index within this time, so that its copy of the state stays fresh. If
+/// heartbeats are at least this frequent, they bring the index, and no extra append is sent for it.
 const COMMIT_SENT_WITHIN: Duration = Duration::from_millis(50);
-/// If heartbeats are too rare to carry the commit index, an empty append waits this long for another append to replace
-/// it.
+/// How long the leader holds back an empty append that only announces the commit index. If another append follows in
+/// that time, the empty one is dropped. This applies only if heartbeats are too rare to bring the index.
 const COMMIT_WAITS: Duration = Duration::from_millis(5);
-/// The first append of a stream may carry this many bytes that the follower may already have. They take 26 ms at 10
-/// Mbit/s. For a larger append, the leader first spends a round trip to ask what the follower has.
+/// The most bytes of entries that the leader sends in the first append of a stream without asking whether the follower
+/// already has them. Sending this much takes 26 ms at 10 Mbit/s. For a larger append, asking first is worth a round
+/// trip.
 const SENT_UNASKED: usize = 32 << 10;
 /// The pause between two attempts to reach a voter that does not answer.
 const BACKOFF: Duration = Duration::from_millis(100);

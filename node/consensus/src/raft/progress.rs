@@ -1,4 +1,4 @@
-//! Runs on the leader, and reports a trouble if the log commits nothing or if a voter stores no new entries.
+//! Runs on the leader, and warns the operator if the log commits nothing or if a voter stores no new entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::types::moment;
 use crate::control::Control;
 use crate::troubles::{TroubleKind, Troubles};
 
-/// A position in the log counts as stuck if it should advance, but has not done so for this long.
+/// The commit index, or a voter's last stored index, counts as stuck if it should advance but has not for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
@@ -60,7 +60,8 @@ impl Progress {
             else {
                 continue;
             };
-            // A node without a session is already shown as down, so it needs no further report.
+            // Skip a voter without a session. Operators already see that node as down, so a warning about its log would
+            // add nothing.
             if nodes.get(&name).is_none_or(|node| node.current.is_none()) {
                 continue;
             }
@@ -84,13 +85,13 @@ impl Progress {
     }
 }
 
-/// A log index that should advance, and the time since which it has not.
+/// Tracks a log index that should advance: its last value, and since when it has had that value.
 #[derive(Default)]
 struct Position(Option<(u64, Instant)>);
 
 impl Position {
-    /// The time for which the position has been stuck, as text. It is `None` if the position has advanced recently or
-    /// need not advance.
+    /// Records the current `index`, and returns for how long it has been stuck, as text. Returns `None` if it has
+    /// advanced recently or if `should_move` is false.
     fn stuck_for(&mut self, index: u64, should_move: bool) -> Option<String> {
         self.0.take_if(|(known, _)| *known != index || !should_move);
         let (_, since) = should_move.then(|| *self.0.get_or_insert((index, Instant::now())))?;

@@ -1,5 +1,5 @@
 //! The only writer of commands to the log. It packs the waiting commands into one entry, and stamps that with cluster
-//! time.
+//! time, the cluster's monotonic clock.
 //!
 //! ```text
 //!   commands ──► [waiting] ──► stamp ──► one entry, valid only in this leadership ──► outcomes
@@ -7,8 +7,9 @@
 //!         a tick, if a timer is due or nothing was written for 10 s
 //! ```
 //!
-//! Only one entry is under way at a time, and the commands that arrive meanwhile form the next one. Load therefore
-//! makes entries larger instead of more frequent. On a follower, every command is refused at once with *not leader*.
+//! A tick is a command that only advances that clock. Only one entry is uncommitted at a time, and the commands that
+//! arrive meanwhile form the next one. Load therefore makes entries larger instead of more frequent. On a follower,
+//! every command is refused at once with *not leader*.
 
 use std::time::Duration;
 
@@ -31,13 +32,17 @@ use crate::troubles::WallClock;
 
 /// The most commands in one entry.
 const MOST_COMMANDS: usize = 1_024;
-/// The most bytes of commands in one entry. That is well below the limits of the log and of a frame.
+/// The most bytes of commands in one log entry. That is well below the largest entry that the log can store or a
+/// network frame can carry.
 const MOST_BYTES: usize = 3 << 20;
-/// The most bytes of a single command. The rest of a frame is left for the entry around the command.
+/// The most bytes of a single command. Its log entry must fit into one network frame, so 64 KiB of the frame are left
+/// for the entry's other fields.
 const LARGEST_COMMAND: usize = FRAME_LIMIT - (64 << 10);
-/// Two ticks are at least this far apart.
+/// The shortest time between two ticks. A tick is a log entry that only advances the cluster's clock, so that timers
+/// fire.
 const TICK_GAP: Duration = Duration::from_millis(10);
-/// An idle leader writes a tick this often, so that the last stamp in the log is never far behind cluster time.
+/// An idle leader writes an entry with only a timestamp this often. A new leader continues the cluster's clock from the
+/// last timestamp in the log, so that timestamp must not be old.
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
 /// The task that writes commands to the log.
@@ -52,7 +57,7 @@ pub struct Proposer {
     pub proposals: mpsc::Receiver<Proposal>,
     /// The waiting messages for mailboxes. They enter the log after all other waiting commands.
     pub mail: mpsc::Receiver<Proposal>,
-    /// The wall clock for the stamps of entries.
+    /// The wall clock, whose time is recorded in each log entry.
     pub wall: WallClock,
     /// The time for which a new leader starts no cron jobs, because it may still consider a dead node alive.
     pub job_hold_time: Duration,
@@ -64,7 +69,8 @@ pub struct Proposer {
     pub stop: CancellationToken,
 }
 
-/// The leader's cluster time: the last stamp, plus the time that has passed on this node since that was applied.
+/// The cluster's monotonic clock on the leader. Its time is the last timestamp in the log, plus the time that has
+/// passed on this node since that entry was applied.
 struct Clock {
     stamp: Duration,
     at: Instant,
@@ -75,7 +81,8 @@ impl Clock {
         self.stamp + self.at.elapsed()
     }
 
-    /// Moves this clock forward to `stamp` if it is behind. A restore can move the state's time ahead of the clock.
+    /// Moves this clock forward to `stamp` if it is behind. That can happen after a backup is restored, because the
+    /// backup may hold a later time.
     fn keep_up_with(&mut self, stamp: Duration) {
         if stamp > self.now() {
             *self = Self { stamp, at: Instant::now() };
@@ -88,12 +95,13 @@ impl Clock {
 }
 
 impl Proposer {
-    /// Runs until `stop`. It proposes while this node leads, and refuses all commands otherwise.
+    /// Runs until `stop` is cancelled. It writes the waiting commands to the log while this node leads, and refuses
+    /// them otherwise.
     pub async fn run(mut self) {
         loop {
             let led = self.leadership.borrow_and_update().clone();
-            // If Raft is already in a later term, that term's first entry must be applied first. `leadership` will
-            // report it.
+            // Start proposing only if Raft is still in the term that `led` describes. If this node has won a later
+            // term, wait until `leadership` reports that the first entry of that term is applied.
             if led.leads
                 && let Ok(leader) = self.raft.as_leader()
                 && leader.to_committed_leader_id().term == led.term
@@ -154,7 +162,8 @@ impl Proposer {
                     () = tokio::time::sleep_until(tick) => (last_tick, is_tick) = (clock.now(), true),
                 }
             }
-            // Commands that did not fit into the last entry continue at once, together with new arrivals.
+            // Add newly arrived commands to those that did not fit into the last entry. Then remove the ones that must
+            // not be written.
             receive_new(&mut self.proposals, &mut self.mail, &mut waiting);
             refuse_too_large(&mut waiting);
             waiting.retain(|proposal| !proposal.is_abandoned());
@@ -165,8 +174,9 @@ impl Proposer {
             if waiting.is_empty() && !is_tick {
                 continue;
             }
-            // Due schedules go first, so that a new spec cannot remove a cron time that is already due. If they have
-            // kept all other commands out of an entry, those commands get the next entry.
+            // Put the command for due cron schedules first, so that a waiting spec change cannot cancel a firing that
+            // is already due. If that command has left no room for others in the last entry, skip it this time, so that
+            // they do not starve.
             let others = waiting.len();
             if !is_turn_of_others && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
@@ -177,8 +187,8 @@ impl Proposer {
         }
     }
 
-    /// Restarts the countdowns of `stop_after`, so that they run on this leader's clock. Returns whether the command
-    /// was applied.
+    /// Writes a command that restarts the `stop_after` countdown of each unreachable child, so that the full time
+    /// passes on this leader's clock. Returns whether the command was applied.
     async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
         let (proposal, outcome) = Proposal::new(Command::RestartCountdowns, None);
         self.write(clock, id, &mut vec![proposal]).await;
@@ -209,14 +219,16 @@ impl Proposer {
         left.map_or_else(JobHold::default, |left| JobHold(self.wall.now() + left.as_millis() as u64))
     }
 
-    /// The command for the scheduled messages and cron times that are due.
+    /// Returns the command that fires the scheduled messages and cron schedules that are due. Returns `None` if none is
+    /// due, or if this leader has not yet checked its wall clock.
     fn scheduled(&self, epoch: u64, hold: JobHold) -> Option<Command> {
         self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(epoch))?;
         let cluster = self.published.borrow().cluster.clone();
         schedules::due_command(&cluster, self.wall.now(), hold, || is_memory_short(&cluster, &self.capacities))
     }
 
-    /// When the next tick is due, in cluster time.
+    /// When the leader must write an entry even if no command arrives, on the cluster's clock. That is when a timer or
+    /// schedule is due, or when the log has been idle for [`IDLE_TICK`].
     fn tick_due(&self, last_tick: Duration, clock: &Clock, hold: JobHold) -> Duration {
         let published = self.published.borrow();
         let idle = published.cluster.head.now + IDLE_TICK;
@@ -226,7 +238,8 @@ impl Proposer {
         scheduled.map_or(due, |at| at.min(due)).max(last_tick + TICK_GAP)
     }
 
-    /// Writes one entry with the waiting commands that fit, and answers their callers.
+    /// Writes one log entry with as many of the `waiting` commands as fit, and sends each its outcome. The others stay
+    /// in `waiting`.
     async fn write(&self, clock: &Clock, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
         waiting.sort_by_key(Proposal::is_message);
         let fitting =
@@ -299,15 +312,15 @@ fn receive_new(
 
 type Replies = Vec<(oneshot::Sender<Result<Outcome, NotProposed>>, Option<OwnedSemaphorePermit>)>;
 
-/// Refuses the commands that are bound to another leadership of this node.
+/// Removes and refuses the waiting commands that were valid only during another period of leadership than `epoch`.
 fn refuse_other_epochs(epoch: u64, waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.epoch.is_some_and(|only| only != epoch)) {
         answer(proposal.reply, Err(NotProposed::NotLeader));
     }
 }
 
-/// Takes as many waiting commands as fit into one entry, in order but with messages last. If none waits, it returns a
-/// tick.
+/// Takes as many waiting commands as fit into one log entry. They keep their order, except that commands with new
+/// messages go last. If no command waits, it returns a `Command::Tick`, which only advances the cluster's clock.
 fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
     waiting.sort_by_key(Proposal::is_message);
     let mut bytes = 0;
@@ -331,7 +344,8 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
     (commands, replies)
 }
 
-/// Refuses the commands that are too large for an entry. An entry that exceeds a frame would stop replication forever.
+/// Refuses the commands that are too large for a log entry. An entry that does not fit into a network frame could never
+/// be sent to the followers, and would block replication forever.
 fn refuse_too_large(waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.bytes > LARGEST_COMMAND) {
         let what = format!("{} bytes in one request", proposal.bytes);
@@ -339,7 +353,8 @@ fn refuse_too_large(waiting: &mut Vec<Proposal>) {
     }
 }
 
-/// Refuses the commands that a voter of an older build may not be able to read. That voter would stop at their entry.
+/// Refuses the commands that need a newer version of the state machine's rules than `rules`, the version in use. A
+/// voter with an older build could not decode such a command, and would stop at its log entry.
 fn refuse_unreadable(rules: u32, waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.command.readable_under(rules).is_err()) {
         if let Err(refused) = proposal.command.readable_under(rules) {
@@ -436,7 +451,8 @@ mod tests {
             on_their_way += 1;
         }
         assert_eq!(on_their_way, 5, "5 MiB");
-        // Settlements have a budget of their own, and keep their place among the ordinary commands.
+        // Workers' results (settlements) are accepted although the byte budget for messages is full, because they have
+        // their own. They stay in order with the ordinary commands.
         let (mut settled, _settled) = proposal(None);
         settled.command = settlement_command(vec![Word::Returned]);
         settled.permit = lane.reserve_for_settlements(3 << 20).await;

@@ -77,7 +77,8 @@ pub(super) async fn transfer(
     let target = loop {
         match choose(&voters(raft), own, to.as_ref(), &answering(raft)) {
             Ok(target) => break target,
-            // A voter that has just started, or that has a new leader, will answer the next heartbeat.
+            // The successor is silent, so wait briefly and choose again. A voter that has just started, or has not yet
+            // heard from this leader, will answer the next heartbeat.
             Err(NotChosen::Silent(_)) if begun.elapsed() < ANSWERED_WITHIN => tokio::time::sleep(PAUSE).await,
             Err(NotChosen::Silent(why) | NotChosen::Never(why)) => return Err(why),
         }
@@ -93,7 +94,8 @@ pub(super) async fn transfer(
         "an election has ended",
     );
     let leader = elected.await.ok().and_then(|now| now.current_leader);
-    // Without a named target, any other winner will do.
+    // The transfer has succeeded if the chosen voter won. If the request named no voter, any new leader counts as a
+    // success.
     match voters(raft).into_iter().find(|voter| Some(voter.raft_id) == leader) {
         Some(winner) if winner.raft_id == target.raft_id || (to.is_none() && winner.raft_id != own) => Ok(winner.name),
         Some(winner) => Err(format!(
@@ -121,14 +123,15 @@ fn answering(raft: &Raft) -> BTreeSet<RaftId> {
 /// Why no successor was chosen. The text says what to do.
 #[derive(Debug, PartialEq, Eq)]
 enum NotChosen {
-    /// The voter does not answer. That may change by itself.
+    /// The voter that should lead next does not answer heartbeats, but it may soon do so.
     Silent(String),
     /// There is no such voter.
     Never(String),
 }
 
-/// Chooses the successor. It must be a voter that answers, because the leader stops its heartbeats before it knows
-/// whether the transfer works.
+/// Chooses the voter to transfer leadership to. That voter must currently answer, because the leader stops its
+/// heartbeats before it knows whether the transfer works. A dead successor would leave the cluster without a leader for
+/// a while.
 fn choose(
     voters: &[VoterRow],
     own: RaftId,
@@ -157,10 +160,10 @@ fn choose(
     }
 }
 
-/// A voter counts as up if it has answered within this time, and a transfer waits as long for a silent one. That covers
-/// many heartbeats in a LAN, and two in a wide area network.
+/// A voter counts as up if it has answered a heartbeat within this time. A transfer of leadership also waits this long
+/// for a silent successor. The time covers many heartbeats in a LAN, and two in a wide area network.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// The pause before a transfer checks again which voters answer.
+/// The pause before a transfer of leadership checks again which voters answer.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
@@ -172,7 +175,8 @@ mod tests {
 
     /// Transfers the leadership of n1, whose successor n2 has just died. Only n3 can win the election that follows.
     async fn transfer_to_dead_voter(to: Option<&str>) -> Result<NodeName, String> {
-        // A dead voter counts as answering for a second. A busy machine may need several tries to stay within it.
+        // The transfer must start within the second in which n1 still believes that the dead n2 answers. A busy machine
+        // may miss that second, so try up to five times.
         for _ in 0..5 {
             let cluster = Cluster::new("grove");
             let [n1, n2, n3] = TestVoter::led_by_first(&cluster).await;

@@ -1,5 +1,5 @@
-//! Raises the version of the rules once every voter knows it. All voters thus apply the same rules while a cluster is
-//! upgraded node by node.
+//! Switches the cluster to a newer version of the rules, the logic of the state machine, once every voter knows it. All
+//! voters thus apply the same rules while a cluster is upgraded node by node.
 //!
 //! If the state follows older rules than this build knows, the leader asks every member for its version. It proposes
 //! the lowest answer if all voters have answered and that version is higher than the state's.
@@ -24,11 +24,12 @@ use super::types::{RaftId, Voter};
 use super::wire::Introduction;
 use crate::control::Control;
 
-/// The pause between two rounds of requests while a voter has older rules or is silent. It can be this long because an
-/// upgrade takes minutes anyway.
+/// How often the leader asks the Raft members again which version of the state machine's rules they know, while an
+/// upgrade is incomplete. Asking faster would not help, because an upgrade takes minutes anyway.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Raises the rules whenever possible. This never returns. `known` is the newest version that this node knows.
+/// Switches the cluster to a newer version of the state machine's rules as soon as all voters know that version.
+/// `known` is the newest version that this node knows. This never returns.
 pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
     let mut last_logged = String::new();
     loop {
@@ -36,7 +37,7 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
         match known_to_all(&raft, &peers, known).await {
             Ok(all) if all > version => {
                 tracing::info!(version = all, "every voter knows newer rules: switching the cluster to them");
-                // If this node leads no more, the next leader asks again.
+                // Ignore a failure. It means that this node no longer leads, and the next leader runs the same check.
                 _ = control.propose(Command::RaiseRules(all)).await;
             }
             Ok(_) => {}
@@ -50,8 +51,8 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
     }
 }
 
-/// Warns if the cluster uses newer rules than the version that `--hold-rules` names. The operator can then no longer
-/// downgrade to that version.
+/// Warns if the cluster uses a newer version of the state machine's rules than `held`, the value of `--hold-rules`.
+/// That flag is meant to keep a downgrade possible, but it cannot undo a switch that has already happened.
 pub async fn warn_if_above(control: Control, held: u32) {
     let mut published = control.published.clone();
     let above = published.wait_for(|now| now.cluster.head.rules > held).await.map(|now| now.cluster.head.rules);
@@ -65,12 +66,13 @@ pub async fn warn_if_above(control: Control, held: u32) {
     }
 }
 
-/// The newest version that all voters know, and all learners that answer. `own` is the version of this node.
+/// Asks the Raft members for the newest version of the state machine's rules that they know, and returns the lowest
+/// answer. `own` is this node's version. Learners count only if they answer.
 ///
 /// This fails if a voter does not report its version. The error names the voter and the reason.
 async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, String> {
     let membership = raft.server_metrics().borrow_watched().membership_config.membership().clone();
-    // During a change of members, this includes the voters of both configurations.
+    // During a joint configuration, `voter_ids` returns the voters of both the old and the new set.
     let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
     let others: BTreeMap<RaftId, Voter> =
         membership.nodes().filter(|(id, _)| *id != raft.node_id()).map(|(id, voter)| (*id, voter.clone())).collect();
@@ -87,8 +89,8 @@ async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, Strin
     least(own, &voters, &learners, &answers)
 }
 
-/// The lowest version that any member knows. `voters` and `learners` are the other members, and `answers` has their
-/// answers.
+/// The newest version of the state machine's rules that all Raft members know, which is the minimum of `own` and their
+/// `answers`. `voters` and `learners` exclude this node. It fails if a voter's answer is missing.
 fn least(
     own: u32,
     voters: &BTreeMap<RaftId, Voter>,
@@ -108,7 +110,8 @@ fn least(
         }
     }
     for id in learners.keys() {
-        // A learner that is silent or has lost its data does not count, because it cannot be promoted.
+        // Ignore the version of a learner that is silent or answers under another Raft id. It cannot become a voter in
+        // that condition, so it need not hold up the upgrade.
         if let Some(Ok(Introduction { raft_id, rules, .. })) = answers.get(id)
             && raft_id == id
         {
@@ -136,7 +139,7 @@ mod tests {
             |answers: Vec<(RaftId, IntroductionResult)>| least(4, &voters, &learners, &answers.into_iter().collect());
         assert_eq!(least(vec![answer(2, 5), answer(3, 9)]), Ok(4));
         assert_eq!(least(vec![answer(2, 5), answer(3, 2)]), Ok(2));
-        // A learner counts only if it answers with the expected Raft id.
+        // The version of the learner (Raft id 8) lowers the result only if the learner answers under that id.
         assert_eq!(least(vec![answer(2, 5), answer(3, 9), answer(8, 3)]), Ok(3));
         assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, answer(7, 1).1)]), Ok(4));
         assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, Err("gone".into()))]), Ok(4));

@@ -1,7 +1,8 @@
 //! The server side of Raft. It checks the sender of each request, and passes the request to openraft.
 //!
 //! A voter's certificate proves its name, and its messages claim a Raft id. If the membership has that id, the id must
-//! belong to that name. An unknown id is accepted only from a name that the membership or the directory lists.
+//! belong to that name. An unknown id is accepted only from a name that the membership or the directory (this node's
+//! list of voter addresses) contains.
 //!
 //! Two cases need unknown ids. First, a wiped voter returns with a new id and may become the leader. A follower that is
 //! behind then learns the id only from that leader's appends. Second, a node that waits to be added knows only the
@@ -45,17 +46,18 @@ use crate::storage::snapshot::SnapshotStore;
 pub struct Service {
     /// The Raft instance.
     pub raft: Raft,
-    /// The log. A leader that contradicts its committed entries is refused.
+    /// The Raft log. Each request of a leader is checked against it, and refused if it contradicts a committed entry.
     pub log: LogStore,
     /// Receives the leader's snapshots.
     pub snapshots: SnapshotStore,
     /// The name of this node.
     pub own: NodeName,
-    /// The nodes that may send requests besides the members.
+    /// This node's list of voter addresses. The nodes in it may send Raft requests even if they are not in the
+    /// membership.
     pub directory: Directory,
     /// Records whether a request has shown that a cluster exists.
     pub evidence: Evidence,
-    /// The newest version of the rules that this node offers to use.
+    /// The newest version of the state machine's rules that this node reports as supported when the leader asks.
     pub rules: u32,
     /// The state of the current election. Pre-votes are refused while an election is under way.
     pub election: Election,
@@ -80,7 +82,7 @@ impl Evidence {
 impl Service {
     /// Serves one stream of [`pando_protocol::message::Channel::RaftAppend`] until its leader closes it or is deposed.
     ///
-    /// An error only means that the stream ended early, so the caller need not react.
+    /// An error only means that the stream ended early, and can be ignored.
     pub async fn serve_append(&self, stream: IncomingStream) -> io::Result<()> {
         if stream.purpose == Some(Purpose::Heartbeats) {
             return self.serve_heartbeats(stream).await;
@@ -93,7 +95,8 @@ impl Service {
                 Ok(request) => request.map(|request| (request, (reader, service, peer, refusal))),
                 Err(error) => {
                     tracing::debug!(%peer, %error, "an append was refused");
-                    // A refusal ends the stream, so the cell is set at most once.
+                    // Keep the reason, to send it to the leader after the earlier answers. A refusal ends the stream,
+                    // so there is at most one.
                     let _ = refusal.set(error.to_string());
                     None
                 }
@@ -128,17 +131,18 @@ impl Service {
         Ok(())
     }
 
-    /// Answers a heartbeat as soon as the vote matches, without waiting for the disk.
+    /// Answers a heartbeat as soon as it is clear that this voter follows its sender, without waiting for the disk.
     ///
-    /// Openraft answers only when all earlier entries are on disk, so a slow disk would end every lease. The early
-    /// answer is safe, because the leader uses it only as proof that this voter still follows it, and never as proof of
-    /// what is stored.
+    /// Openraft would answer only once all earlier entries are on disk. The leader needs these answers to renew leases,
+    /// so a slow disk would let all leases expire. The early answer is safe, because the leader never takes it as a
+    /// sign that entries are stored.
     async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let vote = heartbeat.vote;
         let previous = heartbeat.prev_log_id;
         let is_empty = heartbeat.entries.is_empty();
         let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
-        // The order matters: Raft must handle the heartbeat before it is asked for its vote.
+        // Race openraft's full answer against a quick check that this voter follows the sender. Poll the full answer
+        // first, so that openraft processes the heartbeat before the check reads its vote.
         let response = tokio::select! {
             biased;
             response = &mut answered => response,
@@ -151,7 +155,7 @@ impl Service {
 
     /// Serves one stream of [`pando_protocol::message::Channel::RaftCall`].
     ///
-    /// An error only means that the request or its answer was lost, so the caller need not react.
+    /// An error only means that the request or its answer was lost, and can be ignored.
     pub async fn serve_call(&self, stream: IncomingStream) -> io::Result<()> {
         let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
         let Envelope { to, request } = in_time(reader.expect::<Envelope>()).await??;
@@ -229,9 +233,9 @@ impl Service {
         }
     }
 
-    /// Converts a ballot into openraft's request. The ballot of a transfer overrides the lease of whichever leader this
-    /// voter follows. That is safe, because Pando confirms reads and leases with a majority, and never with openraft's
-    /// lease.
+    /// Converts a received vote request into openraft's type. If it is part of a transfer of leadership, this voter may
+    /// grant it even while openraft's lease for its current leader still runs. That is safe, because Pando never relies
+    /// on that lease: it confirms reads and lease renewals with a majority.
     async fn vote_request(&self, ballot: Ballot) -> io::Result<VoteRequest<Types>> {
         let mut request = VoteRequest::from(ballot);
         if ballot.transfer {
@@ -241,9 +245,9 @@ impl Service {
         Ok(request)
     }
 
-    /// Passes a transfer of leadership to openraft, but requires the leader's last entry only in memory. Openraft would
-    /// drop the transfer unless that entry is on disk within an election timeout. Memory is enough, because this
-    /// candidate's vote is synced after the entry.
+    /// Passes a transfer of leadership to openraft. Openraft would drop the transfer unless the old leader's last entry
+    /// reaches this node's disk within an election timeout. So this removes that condition if the entry is already in
+    /// memory. That is safe, because the successor syncs its own vote, and with it the entry, before it leads.
     async fn handle_transfer(
         &self,
         request: TransferLeaderRequest<Types>,
@@ -266,8 +270,9 @@ impl Service {
         committed.get_node(self.raft.node_id()).is_some()
     }
 
-    /// Notes a leader's announcement of its cluster. Only an empty node takes the list of members from it. Any other
-    /// node gets that list from a leader that it can verify.
+    /// Handles a leader's announcement that the cluster exists, so that this node does not create a second one. A node
+    /// without a log also adopts the announced list of voters. Other nodes ignore the list, because they get it from a
+    /// leader that they can verify.
     async fn handle_announcement(&self, members: Members) -> io::Result<Answer> {
         self.evidence.note();
         if !self.raft.is_initialized().await.map_err(io::Error::other)? {
@@ -355,7 +360,8 @@ impl Service {
     }
 }
 
-/// Whether this voter follows the leader with this vote, and has the entries that the leader believes it has.
+/// Whether this voter follows the leader with this `vote`, and its log reaches at least the entry `previous`. That
+/// entry need not be on disk yet.
 fn follows(state: &RaftState<Types>, vote: Vote, previous: Option<LogId>) -> bool {
     *state.vote_ref() == vote && state.log_ids.last() >= previous.as_ref()
 }
@@ -397,9 +403,9 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The longest silence within a request that the other side has begun.
+/// The time limit for each read or write within a Raft request that has already begun, such as one chunk of a snapshot.
 const STEP: Duration = Duration::from_secs(10);
-/// The time between two reports while a snapshot is installed.
+/// How often a follower reports to the leader that it is still installing a snapshot, so that the leader keeps waiting.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// The largest entry that is decoded on Raft's thread, in bytes. A larger one would delay heartbeats, so another thread
 /// decodes it.

@@ -36,20 +36,21 @@ use crate::storage::format::{SnapshotMeta, StoredMembership};
 use crate::storage::log::not_understood;
 use crate::storage::snapshot::{Header, Snapshot, SnapshotStore};
 
-/// The most entries, and the most bytes, that are passed to the rules' thread at once. A replay would be slow if each
-/// entry were passed alone.
+/// The most log entries that are handed over at once to the thread that applies them. Handing over each entry alone
+/// would make the replay of a long log slow.
 const ENTRIES_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
-/// The rules as function pointers, so that a test can replace them.
+/// The rules, which are the logic that applies commands to the replicated state. They are function pointers, so that a
+/// test can replace them.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// Applies a command: [`pando_supervision::apply()`].
     pub apply: fn(&mut Cluster, Stamp, Command) -> Applied,
-    /// Returns the version of the rules that a state follows.
+    /// Returns the version of the state machine's rules that a state was switched to.
     pub version: fn(&Cluster) -> u32,
-    /// The newest version of the rules that this build knows. A state with a newer version stops the node, because the
-    /// node would diverge from the other voters.
+    /// The newest version of the state machine's rules that this build knows. The node stops if the cluster uses a
+    /// newer one, because it would compute a different state than the other voters.
     pub known: u32,
 }
 
@@ -66,11 +67,11 @@ impl Rules {
 /// A snapshot in openraft's form.
 pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, Snapshot>;
 
-/// Writes two kinds of events to the node's own log, which keeps them longer than the state does: failed trees, and
-/// changes that a request has made.
+/// Copies two kinds of events to the node's diagnostic log: failed trees, and changes that a request has made. The
+/// replicated state keeps events for a shorter time.
 ///
-/// After a start, the node applies old entries again. This function skips their events, because they are older than
-/// `started`.
+/// A node that starts replays old Raft entries, which produce their events again. To avoid duplicates, events from well
+/// before `started`, the node's start time, are skipped.
 fn log_events(events: &[Event], started: u64) {
     let since = started.saturating_sub(LOGGED_AGAIN_MS);
     for event in events.iter().filter(|event| event.wall >= since) {
@@ -85,7 +86,8 @@ fn log_events(events: &[Event], started: u64) {
     }
 }
 
-/// Events from this long before the start of the node are still logged, because clocks differ.
+/// A node that replays the Raft log at its start does not log old events again, except those from this many
+/// milliseconds before the start. Event times come from the leader's clock, so a new event may look slightly old.
 const LOGGED_AGAIN_MS: u64 = 5_000;
 
 /// The state machine.
@@ -96,7 +98,7 @@ pub struct StateMachine {
     cluster: Cluster,
     applied: Option<LogId>,
     membership: Arc<StoredMembership>,
-    /// When the newest stamp was applied. See [`Published::at`].
+    /// When this node applied the newest timestamp in the log. See [`Published::at`].
     at: Instant,
     panics: u64,
     /// When this machine was opened, in milliseconds of the wall clock.
@@ -111,10 +113,11 @@ impl StateMachine {
     /// Loads and verifies the current snapshot, or begins with the empty state. Raft applies the later entries when it
     /// starts. This blocks on the disk.
     ///
-    /// It also returns the watch on the state and the feed of events. The state is published after each entry, before
-    /// its proposer is answered.
+    /// It also returns a receiver of the state and the feed of events. The state is published after each entry, before
+    /// the entry's commands are answered.
     ///
-    /// This fails if the snapshot is damaged, or if it needs newer rules than this build knows.
+    /// This fails if the snapshot is damaged, or if it needs a newer version of the state machine's rules than this
+    /// build knows.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(
         snapshots: SnapshotStore,
@@ -157,15 +160,15 @@ impl StateMachine {
         self
     }
 
-    /// A token that is cancelled when the state machine is dropped. Raft drops the state machine after a panic that is
-    /// not caught as the panic of a single command. Raft's core then keeps running for a while, so this token is the
-    /// earlier signal.
+    /// Returns a token that is cancelled when the state machine is dropped, for example after a panic outside a single
+    /// command. Raft's core keeps running for a while after that, so the token shows the failure earlier than Raft
+    /// does.
     pub fn end(&self) -> CancellationToken {
         self.end.token().clone()
     }
 
-    /// Moves the state into a copy of this machine, which can be sent to another thread. The caller must afterwards
-    /// replace this machine with the copy.
+    /// Moves the replicated state out of `self` into a copy of this machine, which can be sent to another thread.
+    /// `self` is left with an empty state, so the copy must be assigned back to it afterwards.
     fn lend(&mut self) -> Self {
         Self {
             cluster: std::mem::take(&mut self.cluster),
@@ -204,7 +207,8 @@ impl StateMachine {
     fn apply_entry(&mut self, entry: Entry) -> Result<(Outcomes, Vec<Event>), CodecError> {
         let Entry { log_id, payload } = entry;
         debug_assert!(self.applied < Some(log_id), "{log_id} is applied twice or out of order");
-        // Openraft's test suite for storage applies entries with gaps.
+        // Tests are exempt from this check, because openraft's storage test suite applies entries with gaps in their
+        // indexes.
         debug_assert!(
             cfg!(test) || are_consecutive(self.applied, [log_id]),
             "applied indexes must rise one by one, but {log_id} follows {:?}",
@@ -235,7 +239,8 @@ impl StateMachine {
                     tracing::error!(index = log_id.index, path = ?event.path, "a timed action panicked and was left out");
                 }
                 self.panics += result.panics.len() as u64 + due.count() as u64;
-                // A stamp that is behind the state's time does not advance it, so `at` must stay with the newest stamp.
+                // `at` records when the cluster's clock last advanced. Leave it unchanged if this entry's timestamp was
+                // not newer than the state's time.
                 if self.cluster.head.now > before {
                     self.at = Instant::now();
                 }
@@ -279,21 +284,21 @@ struct BatchResult {
 /// Applies the commands of a batch in order. A command that panics is answered with [`Rejection::Internal`]. The state
 /// and the other answers are as if the batch had not contained it.
 ///
-/// A panic may leave the state half changed. So this function keeps a clone from before, and applies the earlier
-/// commands to it again. It then takes a new clone, so no command is applied more than twice, however many panic.
+/// A panic may leave the state half changed. So this function goes back to a checkpoint, and applies the commands
+/// between that and the failed one again. It then takes a new checkpoint, so no command is applied more than twice.
 ///
 /// This fails if the batch cannot be decoded because a newer build wrote it.
 ///
 /// # Panics
-/// Panics if a command that succeeded panics when it is applied again. The rules are then not deterministic, so the
-/// voters may differ, and Raft must stop on this node.
+/// Panics if a command that succeeded panics when it is applied again. The state machine is then not deterministic, so
+/// the voters may differ, and Raft must stop on this node.
 fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<BatchResult, CodecError> {
     let Batch { stamp, commands } = sealed.open()?;
     let mut result = BatchResult::default();
     let mut checkpoint = cluster.clone();
     let mut since_checkpoint = 0;
     for (position, command) in commands.into_iter().enumerate() {
-        // The state is discarded after a panic, so no broken invariant can be observed.
+        // `AssertUnwindSafe` is sound here: after a panic, the half-changed state is replaced with the checkpoint.
         let attempt = catch_unwind(AssertUnwindSafe(|| (rules.apply)(cluster, stamp, command)));
         match attempt {
             Ok(Applied { outcome, events }) => {
@@ -436,11 +441,11 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-/// Returns the instant at which the `stamp` of an installed snapshot counts as applied, such that cluster time does not
-/// go back.
+/// Returns the instant at which the timestamp `stamp` of an installed snapshot counts as applied.
 ///
-/// The age of the snapshot is unknown. But cluster time has reached at least the last known stamp `before`, plus the
-/// time since that stamp was applied at `at`.
+/// This node computes the cluster's time as the last timestamp plus the time since it was applied. So far that was
+/// `before` plus the time since `at`. If `stamp` is earlier than that sum, the result is backdated by the difference,
+/// so that the cluster's time does not go back.
 fn carried_over(before: Duration, at: Instant, stamp: Duration) -> Instant {
     let now = Instant::now();
     now - (before + (now - at)).saturating_sub(stamp)
@@ -450,7 +455,8 @@ fn as_raft_snapshot(snapshot: Snapshot) -> RaftSnapshot {
     openraft::storage::Snapshot { meta: snapshot.header().meta(), snapshot }
 }
 
-/// Runs work on a thread of low priority. Nothing waits for a snapshot, and it must not delay other work.
+/// Runs `work` on a new thread of low priority, and waits for its result. This is used for writing snapshots, which are
+/// not urgent and must not delay other work.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
 fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let working = move || {

@@ -1,6 +1,6 @@
 //! Writes votes so that an election waits for few fsyncs, and keeps new campaigns from interrupting a slow one.
 //!
-//! By default, openraft waits for five fsyncs in a row before a new leader can answer a beat. With this module, only
+//! By default, openraft waits for five fsyncs in a row before a new leader can renew a lease. With this module, only
 //! two remain:
 //!
 //! ```text
@@ -26,10 +26,10 @@ use tokio::time::Instant;
 use super::types::{Entry, LogId, RaftId, Types, Vote};
 use crate::storage::log::LogStore;
 
-/// A voter backs off after this many failed terms in a row. A single candidate that lacks an entry already uses up two
-/// terms.
+/// The number of terms in a row without a leader that a voter allows before it starts to pause between campaigns. A
+/// normal election may need more than one: a single candidate with an outdated log already uses up two terms.
 const FREE_TERMS: u32 = 3;
-/// The pause after further failed terms doubles at most this often.
+/// A voter's pause between campaigns doubles with each further term that elects no leader, but at most this many times.
 const MOST_DOUBLINGS: u32 = 4;
 
 /// Tracks whether an election is under way, so that this voter does not interrupt it with a new campaign. Clones share
@@ -40,15 +40,16 @@ pub struct Election(watch::Sender<ElectionState>);
 #[derive(Debug, Clone, Copy, Default)]
 struct ElectionState {
     is_writing: bool,
-    /// The time until which the election counts as under way. After its own write, this voter allows the same time
-    /// again for the disks of the other voters.
+    /// The time until which the election counts as under way. If writing this voter's vote took 2 s, this is 2 s after
+    /// the write ended, so that the other voters have time to write theirs.
     under_way_until: Option<Instant>,
-    /// The end of the pause after failed terms.
+    /// The time before which this voter does not campaign, because several terms in a row have elected no leader.
     paused_until: Option<Instant>,
 }
 
 impl Election {
-    /// Whether this voter is writing a vote, or has just written one. It then supports no new campaign.
+    /// Whether this voter is writing a vote to disk, or has just written one. It then refuses pre-votes and does not
+    /// campaign, so that the running election can finish.
     pub(super) fn is_under_way(&self) -> bool {
         let state = *self.0.borrow();
         state.is_writing || state.under_way_until.is_some_and(|end| Instant::now() < end)
@@ -64,8 +65,8 @@ impl Election {
         _ = self.0.subscribe().wait_for(|state| !state.is_writing).await;
     }
 
-    /// Waits until the current vote is written, and then for the same time again, so that the other voters can write
-    /// theirs.
+    /// Waits until this voter's vote is on disk, and then for as long again as that write took. This gives the other
+    /// voters time to write their votes.
     pub(super) async fn settled(&self) {
         self.written().await;
         let end = self.0.borrow().under_way_until;
@@ -75,14 +76,14 @@ impl Election {
     }
 }
 
-/// A wrapper of the Raft log that saves fsyncs on votes and tracks the [`Election`]. The module documentation has the
-/// details.
+/// A wrapper of the Raft log that speeds up elections. A candidate's own vote is written in the background, and a vote
+/// is not written a second time when its candidate has won. It also updates the [`Election`].
 #[derive(Debug)]
 pub struct VotingLog {
     log: LogStore,
     own: RaftId,
     election: Election,
-    /// The longest election timeout, which is also the first pause.
+    /// The longest election timeout. It is also the base of the growing pause after terms that elect no leader.
     timeout: Duration,
     /// The vote that openraft has saved last.
     last: Option<Vote>,
@@ -140,8 +141,8 @@ impl RaftLogStorage<Types> for VotingLog {
     }
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        // Openraft calls this at its start, so load the saved vote here. A restarted voter can then follow its former
-        // leader without a write.
+        // Openraft calls this at its start, so load the saved vote here. `save_vote` can then skip the disk write if a
+        // restarted voter follows the same leader as before.
         if self.last.is_none() {
             self.last = self.log.read_vote().await?;
         }
@@ -198,7 +199,7 @@ mod tests {
         (folder, VotingLog::new(log, 1, Election::default(), TIMEOUT))
     }
 
-    /// Saves a vote while the disk needs [`FSYNC`] for its next write. Returns how long openraft waits for that.
+    /// Saves a vote while the disk is blocked for [`FSYNC`]. Returns how long the call to `save_vote` has taken.
     async fn save_slowly(log: &mut VotingLog, vote: Vote) -> Duration {
         let thaw = log.log.freeze();
         let begun = Instant::now();

@@ -1,7 +1,8 @@
 //! Raft's messages on the wire, and their conversions to and from openraft's types.
 //!
 //! Openraft's own structs are never sent. They change between versions, and a positional format cannot skip unknown
-//! fields. The types here change only by new variants and new messages, under a new ALPN.
+//! fields. The types here only ever gain new variants and new messages, and each such change needs a new protocol name
+//! in the TLS handshake (ALPN).
 //!
 //! ```text
 //!   RaftAppend:  AppendHeader, Entry × entries  ──►     ◄── AppendAnswer, one for each header, in order
@@ -88,7 +89,7 @@ pub struct Entry {
 pub enum Payload {
     /// No content. This is the first entry of each leader.
     Blank,
-    /// A batch of commands for the rules.
+    /// A batch of commands for the state machine.
     Batch(Batch),
     /// The membership from this entry on.
     Membership(Membership),
@@ -130,7 +131,8 @@ pub struct AppendHeader {
 /// The answer to an append.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendAnswer {
-    /// The log matches the leader's up to this position. For an append with entries, it is also on disk.
+    /// The follower's log matches the leader's up to this position. If the append had entries, they are on the
+    /// follower's disk.
     Matches(Option<LogId>),
     /// The log has no entry with this id.
     Conflict(LogId),
@@ -163,10 +165,11 @@ pub enum Request {
     Snapshot(SnapshotHeader),
     /// Asks for an [`Introduction`].
     WhoAreYou,
-    /// A leader announces its cluster and its members. A node that came back empty with an old configuration must find
-    /// this cluster, and must not create a second one.
+    /// A leader announces that its cluster exists, and lists the Raft members. This keeps a node that has lost its data
+    /// from creating a second cluster, and gives it the current voters.
     ClusterExists(Members),
-    /// Asks a node with a log whether it was ever in a committed membership.
+    /// Asks whether the receiver's Raft id is in a committed membership. If not, any log that it has comes from an
+    /// unfinished attempt to add it.
     HaveYouTakenPart,
 }
 
@@ -177,7 +180,8 @@ pub struct Ballot {
     pub vote: Vote,
     /// The last entry in the candidate's log.
     pub last: Option<LogId>,
-    /// Whether voters should grant the vote even if they still get heartbeats from a leader.
+    /// Whether the election is part of a transfer of leadership. Voters then grant the vote even if they still get
+    /// heartbeats from the old leader.
     pub transfer: bool,
 }
 
@@ -205,7 +209,7 @@ pub struct SnapshotHeader {
     pub membership: Membership,
 }
 
-/// A piece of a snapshot. The pieces need not match those in which it was written.
+/// A piece of a snapshot on its way to a follower. It may begin and end anywhere in the snapshot's file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
     /// The next bytes of the snapshot, at most 1 MiB.
@@ -238,8 +242,8 @@ pub enum Answer {
     IAm(Introduction),
     /// Answers [`Request::ClusterExists`].
     Noted,
-    /// Whether the receiver knows a committed membership that includes its id. If it has entries but no such
-    /// membership, its addition was never committed, and its log does not matter.
+    /// Whether the receiver knows a committed membership that includes its Raft id. If not, any entries that it has
+    /// come from an unfinished attempt to add it, and the leader treats the node as empty.
     TakenPart(bool),
 }
 
@@ -257,7 +261,8 @@ pub struct VoteAnswer {
 /// The answer to a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferAnswer {
-    /// The receiver campaigns, or lets the named voter do so.
+    /// The receiver accepts the transfer of leadership. It campaigns if it is the named successor, and otherwise is
+    /// ready to vote for that successor.
     Accepted,
     /// Another node leads, or has led in the meantime.
     VoteChanged {
@@ -275,8 +280,8 @@ pub enum TransferAnswer {
     },
 }
 
-/// A node's description of itself. Other nodes ask for it before they create a cluster, add a member or raise the
-/// rules.
+/// A node's description of itself. Other nodes ask for it before they create a cluster, add a Raft member, or switch to
+/// a newer version of the state machine's rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// The name of the node.
@@ -285,6 +290,6 @@ pub struct Introduction {
     pub raft_id: RaftId,
     /// Whether the node has ever stored an entry or a vote.
     pub initialised: bool,
-    /// The newest version of the rules that the node knows.
+    /// The newest version of the state machine's rules that the node supports.
     pub rules: u32,
 }

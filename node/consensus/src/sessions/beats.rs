@@ -1,4 +1,5 @@
-//! Passes the beats of one runner to the lease task, which answers them after a proof of leadership.
+//! Passes one node's beats, which are requests to renew its lease, to the lease task. That task answers them once a
+//! majority has confirmed that this node still leads.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, RunnerWord};
@@ -7,8 +8,8 @@ use tokio::sync::mpsc;
 use super::lease_task::LeaseTaskHandle;
 use crate::control::Control;
 
-/// Serves the beats of `node` until its stream ends. This never waits for an answer, so a slow proof cannot delay later
-/// beats.
+/// Forwards the lease renewals (beats) of `node` to the lease task until the node's stream ends. It never waits for an
+/// answer, so one slow renewal does not hold up later ones.
 pub async fn serve(
     node: NodeName,
     mut messages: mpsc::Receiver<RunnerWord>,
@@ -21,7 +22,7 @@ pub async fn serve(
     }
 }
 
-/// Passes one beat of `node` to the lease task, if this node leads. The answer goes to `outgoing`.
+/// Passes one lease renewal (beat) of `node` to the lease task, if this node leads. The answer goes to `outgoing`.
 pub fn forward_beat(
     node: &NodeName,
     message: RunnerWord,

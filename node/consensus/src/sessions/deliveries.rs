@@ -1,7 +1,8 @@
-//! Sends the deliveries for the workers of one runner, in order and as fast as the runner takes them.
+//! Sends mailbox messages to the workers of one node, in order and as fast as the node takes them.
 //!
-//! The runner reports the last delivery that it has. A new stream continues there, whichever node leads.
-//! If the unsettled messages fill the window of the runner, further ones wait here.
+//! Deliveries are numbered, and the node reports the last one that it has. A new stream continues there, whichever
+//! voter leads. The node also reports its window, the most bytes of unfinished messages that it can hold. While the
+//! window is full, further deliveries wait here.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use tokio::sync::mpsc;
 
 use crate::control::Control;
 
-/// The most payload bytes in one message, unless a single delivery is larger. Waiting deliveries share a message. The
-/// limit lets the sender see progress even if the runner is slow.
+/// The most payload bytes that the leader sends to a node in one batch of deliveries. A single larger delivery is sent
+/// alone. Small batches let the leader see progress even if the node reads slowly.
 const BYTES_AT_ONCE: u64 = 256 << 10;
-/// While the runner's window is full, the leader pauses this long before it counts the runner's unsettled bytes again.
+/// If a node holds as many bytes of unfinished messages as it can, the leader pauses this long before it counts them
+/// again.
 const RECOUNT: Duration = Duration::from_millis(10);
 
-/// Sends deliveries to `node` until one of the channels closes or the control plane ends.
+/// Sends `node` the mailbox messages for its workers, until one of the channels closes or Raft stops.
 pub async fn serve(
     node: NodeName,
     mut messages: mpsc::Receiver<RunnerWord>,
@@ -32,12 +34,12 @@ pub async fn serve(
     let mut leadership = control.leadership.clone();
     let mut feed = DeliveryFeed { node, control, sent: None, sent_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
-        // Wait for a free slot in the queue first, so that the deliveries that arrive meanwhile go into the same
-        // message.
+        // Reserve a slot in `outgoing` before building a batch, so that deliveries that become ready during the wait
+        // join that batch.
         let Ok(slot) = outgoing.reserve().await else { return };
         if let Some(hands) = feed.next() {
             slot.send(hands);
-            // Read the runner's reports between two messages, to learn which deliveries it has.
+            // Before the next batch, read the node's reports of which deliveries it already has.
             while let Ok(message) = messages.try_recv() {
                 feed.handle_message(&message);
             }
@@ -62,14 +64,15 @@ pub async fn serve(
 struct DeliveryFeed {
     node: NodeName,
     control: Control,
-    /// The runner's session, once it is known, and the last delivery that the runner has or was sent.
+    /// The node's session and the number of the last delivery that the node has or was sent. It is `None` until the
+    /// node has reported both.
     sent: Option<(SessionId, u64)>,
-    /// The version of the rules that was last sent to the runner, and its session at that time.
+    /// The session to which the version of the state machine's rules was last sent, and that version.
     sent_rules: Option<(SessionId, u32)>,
-    /// The most bytes of unsettled messages that the runner can hold.
+    /// The most bytes of messages that the node can hold while its workers have not finished them.
     window: u64,
-    /// An upper bound of the bytes that the runner holds. The feed counts them exactly only if this bound reaches the
-    /// window.
+    /// An upper bound of the bytes of unfinished messages that the node holds. An exact count is costly, so it is made
+    /// only when this bound reaches `window`.
     unsettled: u64,
 }
 
@@ -83,8 +86,9 @@ impl DeliveryFeed {
         }
     }
 
-    /// The next deliveries for the runner, or the version of the rules that must precede them. Returns `None` if there
-    /// are no deliveries, if its window is full, or if this node does not lead.
+    /// Returns the next batch of deliveries for the node. If the node must first learn the cluster's version of the
+    /// rules, it returns that message instead. Returns `None` if nothing waits, if the node can hold no more, or if
+    /// this voter does not lead.
     fn next(&mut self) -> Option<LeaderWord> {
         let (session, newest) = self.sent.as_mut()?;
         self.control.leader_epoch()?;
@@ -125,14 +129,15 @@ impl DeliveryFeed {
     }
 }
 
-/// Whether both the cluster's rules and this session's runner support effects, such as a worker's follow-up messages.
-/// An older runner could not decode [`LeaderWord::Rules`].
+/// Whether both the cluster and the node of this session are new enough for workers to store state and send follow-up
+/// messages. Only then may the node be sent [`LeaderWord::Rules`], which an older node could not decode.
 fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
     cluster.head.rules >= KEYS.since
         && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
-/// The bytes of the unsettled messages of a session and of their keys' states, up to the delivery `newest`.
+/// Counts the bytes that a node holds for its workers: the unfinished messages of `session` up to the delivery number
+/// `newest`, and the stored state of their keys.
 fn held_bytes(cluster: &Cluster, session: &Session, newest: u64) -> u64 {
     let weights = session.deliveries.range(..=newest).filter_map(|(_, held)| {
         let mailbox = cluster.mailbox(&held.mailbox)?;

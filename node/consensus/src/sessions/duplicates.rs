@@ -10,20 +10,21 @@ use tokio::time::Instant;
 use super::LeaseTaskHandle;
 use crate::control::Control;
 
-/// Whether another process holds a session of the node that asks for one.
+/// Whether a node that requests a session is already running as a second process under the same name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Duplicate {
     /// No other live process holds a session.
     None,
-    /// Another process held a session a moment ago, but it may have died since.
+    /// Another process under this node's name held a lease a moment ago, but it may have died since.
     Perhaps,
-    /// Another process has sent a beat after the request first arrived. The text tells the operator what to do.
+    /// Another process under this node's name has renewed its lease since the request for a session first arrived, so
+    /// it is alive. The text tells the operator what to do.
     Lives(String),
 }
 
-/// Looks for another live process under the name of the requesting node. This checks the leases of the node's other
-/// sessions, except those that `request` proves to be over. `since` is the time at which this leader first received the
-/// nonce of the request.
+/// Looks for another live process under the name of the node that sends `request`. It checks whether any other session
+/// of that node is still being renewed, and skips those that the request lists as ended. `since` is the time at which
+/// this leader first received the request, which the node repeats.
 pub async fn of(
     control: &Control,
     lease_task: &LeaseTaskHandle,
@@ -43,7 +44,8 @@ pub async fn of(
     let Some((_, id)) = renewed.filter(|(age, _)| *age < alive_within(lease_task.lease)) else {
         return Duplicate::None;
     };
-    // The leader also renews leases by itself, after an election or a stall. Only a beat proves that a process lives.
+    // A fresh lease does not show that the other process lives, because the leader also extends leases by itself after
+    // an election or a stall. So check when that process last asked for a renewal (a beat).
     let last_beat = lease_task.last_beat((request.node.clone(), id)).await;
     if last_beat.is_none_or(|beat| beat <= since + lease_task.lease / 20) {
         return Duplicate::Perhaps;
@@ -55,8 +57,8 @@ pub async fn of(
     ))
 }
 
-/// A living runner has renewed its lease within this time, which is about four beats. An answer may have to wait for
-/// two rounds of Raft heartbeats.
+/// The time within which a live node is expected to have renewed its lease. It spans about four renewal requests,
+/// because each answer may have to wait for two rounds of Raft heartbeats.
 fn alive_within(lease: Duration) -> Duration {
     lease * 2 / 5
 }

@@ -1,4 +1,4 @@
-//! A fake control plane for tests. It runs one voter's rules on virtual time, without Raft.
+//! A stand-in for Raft in tests. It applies commands directly to one state, on virtual time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,21 +17,22 @@ use crate::control::{Control, ControlEnds, Leadership, NotProposed, Proof, Propo
 
 pub const LEASE: Duration = Duration::from_secs(2);
 
-/// A command, and the only leadership in which it may be written.
+/// A proposed command. The number, if present, is the only period of leadership (epoch) in which it may be written.
 type Proposed = (Option<u64>, Command);
 
-/// The fake control plane, with the switches that a test can change while it runs.
+/// A stand-in for Raft that applies commands directly. A test can change its switches while it runs, to inject
+/// failures.
 #[derive(Debug)]
 pub struct FakeControlPlane {
     pub control: Control,
     pub lease_task: LeaseTaskHandle,
-    /// Whether commands are committed. Otherwise their outcome is unknown.
+    /// Whether proposed commands are applied. If false, each is dropped and answered with `NotProposed::Unknown`.
     pub commits: Arc<AtomicBool>,
-    /// Whether proofs of leadership succeed.
+    /// Whether requests to confirm this node's leadership succeed.
     pub proves: Arc<AtomicBool>,
-    /// The proofs that were requested, in order.
+    /// The kind of each request to confirm this node's leadership, in order.
     pub proofs: Arc<Mutex<Vec<Proof>>>,
-    /// Whether the rules panic on exits.
+    /// Whether the report of a process's exit is rejected as if the state machine had panicked.
     pub panics_on_exit: Arc<AtomicBool>,
     /// While this is true, proposed commands wait and get no outcome.
     pub stalls: watch::Sender<bool>,
@@ -41,7 +42,7 @@ pub struct FakeControlPlane {
 }
 
 impl FakeControlPlane {
-    /// Starts a leading control plane and its lease task. Call this only inside [`simulated`].
+    /// Starts the fake as the leader, together with its lease task. Call this only inside [`simulated`].
     pub fn start() -> Self {
         let began = Instant::now();
         let first = Published {
@@ -115,7 +116,7 @@ impl FakeControlPlane {
         plane
     }
 
-    /// Grants a session without notifying the lease task or a runner.
+    /// Grants a session in the state, without notifying the lease task or the session's node.
     pub async fn grant(&self, nonce: u64) -> SessionId {
         match self.control.propose(Command::GrantSession(request(nonce))).await {
             Ok(Ok(Done::Granted(session))) => session,
@@ -133,7 +134,7 @@ impl FakeControlPlane {
         proposed.iter().filter(|(_, command)| matches!(command, Command::EndSession { .. })).count()
     }
 
-    /// The numbers of the observations that were proposed.
+    /// The sequence numbers of the node's reports (observations) that were proposed.
     pub fn observations_proposed(&self) -> Vec<u64> {
         let proposed = self.proposed.lock().unwrap();
         let number = |(_, command): &Proposed| match command {
@@ -148,7 +149,7 @@ impl FakeControlPlane {
         self.grants().into_iter().map(|(_, nonce)| nonce).collect()
     }
 
-    /// The leaderships for which sessions were proposed.
+    /// The period of leadership (epoch) to which each proposed grant of a session was bound.
     pub fn epochs_of_grants(&self) -> Vec<Option<u64>> {
         self.grants().into_iter().map(|(epoch, _)| epoch).collect()
     }

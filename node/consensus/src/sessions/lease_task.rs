@@ -1,4 +1,5 @@
-//! The leader's lease task. It answers beats after a proof of leadership, and ends sessions whose lease has run out.
+//! The leader's lease task. It renews the leases of nodes on their requests (beats), once a majority has confirmed that
+//! this node still leads. It also ends the sessions whose lease has run out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use tokio_util::sync::CancellationToken;
 use super::leases::{Key, Leases};
 use crate::control::{Control, Proof};
 
-/// The capacity of the task's queues. A beat that finds its queue full is dropped, and the runner soon sends another.
+/// The capacity of the lease task's queues. A lease renewal that finds its queue full is dropped, and the node soon
+/// sends another.
 const MESSAGES_WAITING: usize = 4_096;
-/// In a cluster with at least this many nodes, the leader starts extra rounds of heartbeats to prove its leadership for
-/// beats. The answers then leave within the 25 ms after which QUIC would send a separate acknowledgement. That saves
-/// more packets than the rounds cost.
+/// From this many nodes on, the leader starts extra rounds of Raft heartbeats to answer lease renewals sooner. An
+/// answer that leaves within 25 ms can carry QUIC's acknowledgement of the request, which would otherwise need its own
+/// packet. With many nodes, that saves more packets than the rounds cost.
 const MANY_NODES: usize = 200;
-/// The shortest time between two extra rounds of heartbeats in a large cluster.
+/// The shortest time between two of the extra rounds of Raft heartbeats with which the leader of a large cluster
+/// confirms its leadership for lease renewals.
 const PROVE_EVERY: Duration = Duration::from_millis(15);
 
 /// A handle to the lease task.
@@ -48,7 +51,8 @@ struct ReceivedBeat {
     answer: mpsc::Sender<LeaderWord>,
 }
 
-/// The result of a proof of leadership, and the beats that have waited for it.
+/// Whether a majority has confirmed this node's leadership, and the lease renewals (beats) that have waited for that
+/// check.
 struct ProofResult {
     beats: Vec<ReceivedBeat>,
     began: Instant,
@@ -56,7 +60,8 @@ struct ProofResult {
 }
 
 impl LeaseTaskHandle {
-    /// Queues a beat that has just arrived. If the task answers it, the answer goes to `answer`.
+    /// Queues a lease renewal (beat) that has just arrived from a node. If the lease task answers it, the answer goes
+    /// to `answer`.
     pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
         let arrived = Instant::now();
         _ = self.messages.try_send(LeaseRequest::Beat(ReceivedBeat { key, number, answered_age, arrived, answer }));
@@ -74,7 +79,8 @@ impl LeaseTaskHandle {
         answer.await.unwrap_or_default()
     }
 
-    /// The arrival time of the newest beat of a session that this leader has answered in its current term.
+    /// The arrival time of the newest lease renewal (beat) of a session that this leader has answered in its current
+    /// term.
     pub async fn last_beat(&self, key: Key) -> Option<Instant> {
         let (reply, answer) = oneshot::channel();
         _ = self.messages.send(LeaseRequest::LastBeat(key, reply)).await;
@@ -92,7 +98,8 @@ pub struct LeaseTask {
 }
 
 impl LeaseTask {
-    /// Creates the task and its handle. The caller must have checked the certificate behind each of the `obituaries`.
+    /// Creates the lease task and its handle. `obituaries` delivers the reports of guards that a session has ended. The
+    /// task trusts them, so each sender's certificate must already be checked.
     pub fn new(
         control: Control,
         lease: Duration,
@@ -134,8 +141,8 @@ impl LeaseTask {
         let mut is_proving = false;
         let mut is_alone = leadership.borrow().without_since.is_some();
         let mut prove_at = Instant::now();
-        // The time of the next search for expired leases. No lease ends earlier. A search after each beat would cost
-        // time that grows with the square of the number of nodes.
+        // The time of the next search for expired leases. No lease ends earlier. Searching all leases after each
+        // renewal would cost time that grows with the square of the number of nodes.
         let mut search_at = Instant::now();
         loop {
             let now = Instant::now();
@@ -145,13 +152,14 @@ impl LeaseTask {
                 leases.reconcile(now, self.sessions());
             }
             if search_at <= now {
-                // If this leader has lost its majority, the runners may not be to blame for their silence. An end that
-                // it proposed now would be committed just when they come back.
+                // Extend all leases while this leader has no majority, because it may be the one that is cut off. If it
+                // proposed to end sessions now, that would be committed just when the nodes become reachable again.
                 if leadership.borrow().without_since.is_some() {
                     leases.renew_all(now);
                 }
                 for key in leases.overdue(now) {
-                    // A beat that was answered now would let the node run on while the cluster replaces its children.
+                    // A session that is being ended must never be renewed. Otherwise its node would keep running its
+                    // children while the cluster starts their replacements.
                     assert!(
                         !leases.may_answer(&key, Duration::ZERO),
                         "a session that is being ended still has a lease"
@@ -200,8 +208,8 @@ impl LeaseTask {
         }
     }
 
-    /// The sessions in the state that have a lease. A session that is marked silent has lost its lease, and is never
-    /// answered again.
+    /// Lists the sessions in the replicated state that still have a lease. Sessions marked `silent` are left out,
+    /// because their lease has expired and is never renewed.
     fn sessions(&self) -> Vec<Key> {
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         let of = |(name, node): (&NodeName, &Arc<Node>)| {
@@ -221,10 +229,12 @@ impl LeaseTask {
         }));
     }
 
-    /// Answers the beats that arrived before a successful proof of leadership began. Even the answer "this session is
-    /// over" needs that proof, because a deposed leader does not know the sessions that its successor has granted.
+    /// Answers the lease renewals (beats) that arrived before a successful check of this node's leadership began. Even
+    /// the answer "this session is over" needs that check, because a deposed leader does not know the sessions that its
+    /// successor has granted.
     fn answer_beats(&self, leases: &mut Leases, proof: ProofResult) {
-        // Clone only the nodes. If this thread held the last reference to a whole state, it would have to free it.
+        // Clone only the nodes, and not the whole state. Otherwise this thread might end up with the last reference to
+        // a large old state, and freeing that would delay lease renewals.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         for ReceivedBeat { key, number, answered_age, arrived, answer } in proof.beats {
             debug_assert!(
@@ -232,7 +242,8 @@ impl LeaseTask {
                 "a beat must be answered only with a proof of leadership that began after its arrival"
             );
             let (node, session) = &key;
-            // If the runner's queue is full, the answer is dropped. The next beat gets another one.
+            // `try_send` drops the answer if the queue to the node is full. The node soon asks to renew its lease
+            // again.
             if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {
                 _ = answer.try_send(LeaderWord::Over { session: *session });
             } else if leases.may_answer(&key, answered_age) {
@@ -242,8 +253,8 @@ impl LeaseTask {
         }
     }
 
-    /// Proposes the end of a session, but only within the leadership `epoch`. After that, another leader may have
-    /// renewed the lease.
+    /// Proposes to end a session whose lease has expired. The command is valid only during this period of leadership,
+    /// `epoch`, because a later leader may have renewed the lease.
     fn end_session(&self, epoch: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
         let control = self.control.clone();
         let lease = self.lease;

@@ -1,8 +1,8 @@
 //! Computes when the leader may end a session. This is pure arithmetic on instants.
 //!
-//! A session lasts for one lease plus [`MARGIN`] from the *arrival* of its newest answered beat. The runner counts the
-//! lease from when it *sent* that beat, so the lease always ends there first. A new leader gives every session a full
-//! lease, and so does a leader that was paused.
+//! A node renews its lease with requests called beats. The leader keeps a session for one lease plus [`MARGIN`] from
+//! the *arrival* of its newest answered beat. The node counts from when it *sent* that beat, so the lease always ends
+//! on the node first. A new leader gives every session a full lease, and so does a leader that was paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +10,9 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, SessionId};
 use tokio::time::Instant;
 
-/// The leader waits this much longer than the runner's lease. The margin covers clock rates that differ by 0.1 % over a
-/// lease of 20 s, and the guard's wakeup. The guard also kills 150 ms before the runner's lease ends.
+/// The leader waits this much longer than a lease before it ends a session, so that the node's children are dead by
+/// then. The margin covers a guard that wakes late, and clock rates that differ by 0.1 % over a lease of 20 s. In
+/// addition, the guard kills the children 150 ms before the lease ends.
 pub const MARGIN: Duration = Duration::from_millis(150);
 
 /// The pause before a failed proposal to end a session is repeated.
@@ -27,30 +28,32 @@ pub struct Leases {
     /// When this leadership began.
     began: Instant,
     states: BTreeMap<Key, LeaseState>,
-    /// When the newest answered beat of each session arrived.
+    /// When the newest answered lease renewal (beat) of each session arrived.
     last_beats: BTreeMap<Key, Instant>,
     last_check: Instant,
 }
 
 #[derive(Debug)]
 enum LeaseState {
-    /// The session is over at this time, unless a beat is answered before.
+    /// The session ends at this time, unless its lease is renewed before.
     Until(Instant),
-    /// The lease has run out, and no beat is ever answered again. The end is being proposed, or is proposed again at
-    /// `again`.
+    /// The lease has run out, and is never renewed again. `again` is `None` while the end of the session is being
+    /// proposed. If that has failed, it holds the time of the next attempt.
     Ending { again: Option<Instant> },
 }
 
 impl Leases {
-    /// Begins a leadership at `now`. Every session gets a full lease, because the last leader may have just renewed it.
+    /// Creates the lease table of a node that became the leader at `now`. Every session gets a full lease, because the
+    /// previous leader may have just renewed it.
     pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
         let until = now + lease + MARGIN;
         let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
         Self { lease, began: now, states, last_beats: BTreeMap::new(), last_check: now }
     }
 
-    /// Checks whether the leader was paused for more than a fifth of a lease since the last call. It may then have
-    /// missed beats, so all sessions that are not ending get a full lease.
+    /// Checks whether the leader's process was stalled, which shows as more than a fifth of a lease since the last
+    /// call. The leader may then have missed requests to renew leases, so all sessions that are not yet ending get a
+    /// full lease.
     pub fn detect_pause(&mut self, now: Instant) {
         let paused = now.saturating_duration_since(self.last_check) > self.lease / 5;
         self.last_check = now;
@@ -70,8 +73,8 @@ impl Leases {
         }
     }
 
-    /// The longest time that the caller may leave between two calls of [`Self::detect_pause`], so that no gap counts as
-    /// a pause.
+    /// The longest time to leave between two calls of [`Self::detect_pause`]. A much longer gap would be mistaken for a
+    /// stall of the leader.
     pub fn longest_gap(&self) -> Duration {
         self.lease / 10
     }
@@ -82,8 +85,9 @@ impl Leases {
         self.states.entry(key).or_insert(LeaseState::Until(until));
     }
 
-    /// Matches the leases to the sessions in the state. An unknown session gets a full lease, because the result of its
-    /// grant may have been lost. A session that the state no longer has is forgotten.
+    /// Updates the lease table to match `sessions`, the sessions in the replicated state. A session that is missing
+    /// from the table gets a full lease, because the notice of its grant may have been lost. A lease whose session is
+    /// not in `sessions` is dropped.
     pub fn reconcile(&mut self, now: Instant, sessions: impl IntoIterator<Item = Key>) {
         let sessions: BTreeSet<Key> = sessions.into_iter().collect();
         self.states.retain(|key, _| sessions.contains(key));
@@ -98,14 +102,15 @@ impl Leases {
         self.states.remove(key);
     }
 
-    /// Whether a beat may be answered. It may not if the session is unknown or ending. Nor may it if the runner has
-    /// received no answer for a whole lease: a link that works in only one direction must end the session too.
+    /// Whether the leader may renew a session's lease. It may not if the session is unknown or ending. Nor may it if
+    /// `answered_age` shows that the node has received no answer for a whole lease, because a link that works in only
+    /// one direction must end the session too.
     pub fn may_answer(&self, key: &Key, answered_age: Duration) -> bool {
         matches!(self.states.get(key), Some(LeaseState::Until(_))) && answered_age <= self.lease
     }
 
-    /// Renews a lease for a beat that arrived at `arrived`. The caller must have a proof of leadership that began after
-    /// that.
+    /// Renews a lease, counted from `arrived`, the arrival of the node's request. Call this only after a majority has
+    /// confirmed this node's leadership in a check that began after `arrived`.
     pub fn answered(&mut self, key: &Key, arrived: Instant) {
         let renewed = arrived + self.lease + MARGIN;
         if let Some(LeaseState::Until(until)) = self.states.get_mut(key) {
@@ -114,13 +119,14 @@ impl Leases {
         }
     }
 
-    /// When the newest answered beat of a session arrived. The leader may extend a lease by itself, but this time
-    /// advances only if the runner is alive.
+    /// When the node's newest answered request to renew this lease arrived. Unlike the lease, which the leader may
+    /// extend by itself, this time advances only while the node is alive.
     pub fn last_beat(&self, key: &Key) -> Option<Instant> {
         self.last_beats.get(key).copied()
     }
 
-    /// The time since each lease was renewed, by a beat or by the leader itself. Sessions that are ending are left out.
+    /// The time since each lease was renewed, at the node's request or by the leader itself. Sessions that are ending
+    /// are left out.
     pub fn ages(&self, now: Instant) -> BTreeMap<Key, Duration> {
         let full = self.lease + MARGIN;
         let age = |(key, state): (&Key, &LeaseState)| match state {
@@ -130,8 +136,8 @@ impl Leases {
         self.states.iter().filter_map(age).collect()
     }
 
-    /// The sessions whose end the caller must propose now. Their lease has run out, or an earlier proposal has failed.
-    /// None of them is ever answered again.
+    /// Returns the sessions whose end must be proposed now, because their lease has run out or an earlier proposal has
+    /// failed. It marks them as ending, so their leases are never renewed again.
     pub fn overdue(&mut self, now: Instant) -> Vec<Key> {
         let mut overdue = Vec::new();
         for (key, state) in &mut self.states {
@@ -159,7 +165,8 @@ impl Leases {
         }
     }
 
-    /// When the next lease runs out, or the next proposal must be repeated.
+    /// When the next lease runs out, or when a failed proposal to end a session must be repeated, whichever comes
+    /// first.
     pub fn next_end(&self) -> Option<Instant> {
         let moments = self.states.values().filter_map(|state| match state {
             LeaseState::Until(at) | LeaseState::Ending { again: Some(at) } => Some(*at),
@@ -179,7 +186,8 @@ mod tests {
         ("n1".parse().unwrap(), SessionId(1))
     }
 
-    /// Lets `time` pass after `from`, with a check for pauses every 100 ms. Returns the new time.
+    /// Simulates a leader that runs without a stall for `time` after `from`, by calling `detect_pause` every 100 ms.
+    /// Returns the new time.
     fn pass(leases: &mut Leases, from: Instant, time: Duration) -> Instant {
         let mut now = from;
         while now < from + time {

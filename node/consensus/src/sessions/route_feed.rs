@@ -1,8 +1,8 @@
-//! Decides when one runner gets the routes of the services.
+//! Decides when the leader sends one node the routing table of the services.
 //!
-//! Every node gets the whole table, which names every node. With a thousand nodes, one change makes tens of megabytes.
-//! Beats and heartbeats must not wait behind these, so each stream waits for a random time and then takes the newest
-//! table.
+//! Every node gets the whole table, which names every node. With a thousand nodes, one change therefore causes tens of
+//! megabytes of traffic. That must not delay lease renewals and Raft heartbeats, so each node's stream waits for a
+//! random time and then sends the newest table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,20 +12,23 @@ use pando_protocol::service::RoutingTable;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The time that the leader allows for sending one item of the table, such as a worker or a node, to one node. That is
-/// about 20 MB/s.
+/// The time that the leader allows for sending one item of the routing table, such as a worker or a node, to one node.
+/// It paces the updates to about 20 MB/s.
 const PER_ITEM: Duration = Duration::from_micros(1);
-/// If sending the table to all nodes takes less time than this, every stream gets it at once.
+/// If sending the routing table to all nodes takes less time than this, the updates are sent at once instead of being
+/// spread out.
 const AT_ONCE: Duration = Duration::from_millis(20);
 
-/// Paces the updates of the routing table for one runner's stream.
+/// Paces the updates of the routing table for one node, so that a large cluster does not get them all at the same
+/// moment.
 pub struct RouteFeed {
     routes: watch::Receiver<Arc<RoutingTable>>,
-    /// The log index of the routes that were last taken.
+    /// The log index of the routing table that [`Self::take`] last returned.
     taken: u64,
-    /// When the newer routes may be taken.
+    /// When the changed routing table may be sent to this node, or `None` if no change is waiting.
     due: Option<Instant>,
-    /// The earliest time of this stream's next update. By then, all other streams have had their turn.
+    /// The earliest time at which this node may get another routing table. It leaves enough time to send the previous
+    /// table to all other nodes.
     next_turn: Instant,
 }
 
@@ -43,7 +46,8 @@ impl RouteFeed {
         }
     }
 
-    /// The routes, if they are new and it is the turn of this stream.
+    /// Returns the routing table if it has changed and this node's delay has passed. In a large cluster, each node gets
+    /// a random delay, which spreads out the updates.
     pub fn take(&mut self) -> Option<Arc<RoutingTable>> {
         let routes = self.routes.borrow_and_update();
         if routes.index <= self.taken {

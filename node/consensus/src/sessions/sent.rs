@@ -1,4 +1,5 @@
-//! Remembers the desired state that a runner was last sent, so that the next message holds only the changes.
+//! Remembers which children a node was last told to run (its desired state), so that the next message holds only the
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,16 +12,18 @@ use pando_supervision::Cluster;
 use pando_supervision::cluster::{Member, Session};
 use pando_supervision::desired::{Assignment, assignment, desired, gather};
 
-/// The desired state that was sent on one stream, for one session and under one leadership.
+/// The children that the leader last told one node to run. It is valid for one stream, one session and one period of
+/// leadership.
 pub struct SentAssignments {
-    /// The id of the session and the epoch of the leadership.
+    /// The session, and the number of the period of leadership (epoch), for which this record is valid.
     pub under: (SessionId, u64),
     /// Whether the runner understands [`LeaderWord::Changes`].
     takes_changes: bool,
-    /// The revision of the session and the log index in the last message.
+    /// The session's `revision`, which counts the changes to its assigned children, and the log index, both as of the
+    /// last message to the node.
     last: Option<(u64, u64)>,
-    /// The members of the cluster at the last call of [`Self::next`]. The next state shares all unchanged parts with
-    /// them, so the comparison is quick.
+    /// The members of all trees as of the last call of [`Self::next`], for finding the ones that have changed since.
+    /// The comparison is quick, because versions of this persistent map share their unchanged parts.
     members: OrdMap<Path, Arc<Member>>,
     runs: BTreeMap<Path, Assignment>,
 }
@@ -31,7 +34,8 @@ impl SentAssignments {
         Self { under, takes_changes, last: None, members: OrdMap::new(), runs: BTreeMap::new() }
     }
 
-    /// The message that updates the runner's desired state to `cluster`, if it needs one. The caller must send it.
+    /// Returns the message that tells the node which children to run according to `cluster`, or `None` if the node is
+    /// up to date. The message is recorded as sent, so it must not be discarded.
     pub fn next(&mut self, node: &NodeName, cluster: &Cluster, index: u64) -> Option<LeaderWord> {
         let id = self.under.0;
         let before = std::mem::replace(&mut self.members, cluster.members.clone());
@@ -70,8 +74,9 @@ impl SentAssignments {
         })
     }
 
-    /// The paths whose runs may have changed: the changed members of the cluster, or the children of this node if they
-    /// are fewer.
+    /// Returns the paths to check for changes that this node must learn about. These are the tree members that differ
+    /// from `before`. If that list would be longer than the list of this node's own children, it returns those children
+    /// instead.
     fn candidates(&self, before: Option<&OrdMap<Path, Arc<Member>>>, session: &Session) -> BTreeSet<Path> {
         let here = self.runs.len() + session.assigned.len();
         if let Some(before) = before {

@@ -1,5 +1,5 @@
-//! Serves the streams of one runner. Its messages go to the proposer or the lease task, and the leader's messages go
-//! back.
+//! Serves the streams of one node's runner, which starts and stops that node's children. Its reports go to the
+//! proposer, which writes the log, and its lease renewals (beats) go to the lease task. The leader's messages go back.
 //!
 //! ```text
 //!   stream ══ [read] ───► [serve_session] ──► proposer        or [beats] ──► lease task
@@ -38,17 +38,18 @@ use super::sent::SentAssignments;
 use super::{beats, deliveries};
 use crate::control::{Control, NotProposed, Proof, members_of};
 
-/// The most observations of one runner that may be on their way into the log.
+/// The most reports (observations) of one node that may wait to be committed. Beyond that, its stream is not read.
 const UNDER_WAY: usize = 1_024;
 /// The capacity of the queue in each direction between a stream and its handler.
 const MESSAGES_WAITING: usize = 64;
-/// The stream is closed if the runner reads nothing for this long. It then connects again, and is sent all that it
-/// needs.
+/// The leader closes a node's stream if the node reads nothing for this long. The node then connects again, and the
+/// leader resends what it has missed.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
 
 type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
 
-/// Serves one stream of a runner until it ends or `stop`.
+/// Serves one stream from a node, which carries its lease renewals, its mailbox deliveries or its session messages. It
+/// returns when the stream ends or `stop` is cancelled.
 pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTaskHandle, stop: CancellationToken) {
     let Some(node) = stream.peer.node().cloned() else {
         tracing::warn!(peer = %stream.peer, "only nodes have sessions");
@@ -89,7 +90,8 @@ async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerWord>) -> St
     }
 }
 
-/// Writes messages in order, and sends waiting ones together. A desired state that exceeds a frame is split into parts.
+/// Writes the leader's messages to a node in order, and sends those that are waiting in one write. A list of children
+/// to run that exceeds a frame is split into several messages. Returns the reason why writing has ended.
 pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderWord>) -> String {
     let mut waiting = VecDeque::new();
     let mut frames = Vec::new();
@@ -112,8 +114,8 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
                 Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
             },
         };
-        // Measure a desired state before encoding it. It may have thousands of large specs, and encoding those in vain
-        // would waste memory.
+        // Compute the length of a list of children to run before encoding it. It may hold thousands of large specs, and
+        // encoding it only to find that it must be split would waste memory.
         let is_desired = matches!(message, LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_));
         let is_too_large = is_desired && codec::encoded_length(&message).is_ok_and(|length| length > FRAME_LIMIT);
         match if is_too_large { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { codec::frame(&message) } {
@@ -129,8 +131,9 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
     }
 }
 
-/// Handles the session messages of `node` until one of the channels closes or the control plane ends. `takes_changes`
-/// is false for a runner of the first release, which needs the whole desired state each time.
+/// Handles the requests for a session and the reports of `node`, and sends it the children to run. It returns when a
+/// channel closes or Raft stops. `takes_changes` is false for a node of the first release, which needs the whole list
+/// of children each time instead of only the changes.
 pub async fn serve_session(
     node: NodeName,
     takes_changes: bool,
@@ -170,48 +173,56 @@ struct SessionStream {
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
     takes_changes: bool,
-    /// The desired state that the runner was last sent.
+    /// The children that the node was last told to run.
     sent: Option<SentAssignments>,
-    /// The leadership in which the list of members was last sent, and the log index of that list.
+    /// The period of leadership (epoch) in which the node was last sent the list of Raft members, and the log index of
+    /// that list.
     sent_members: Option<(u64, u64)>,
     routes: RouteFeed,
-    /// The version of the rules that the runner knows, once it has reported its build.
+    /// The newest version of the state machine's rules that the node knows. It is `None` until the node has reported
+    /// it.
     rules: Option<u32>,
-    /// The limits that the runner can enforce.
+    /// The resource limits that the node can enforce on its children.
     enforces: Option<Arc<Enforcement>>,
-    /// The session, the leadership epoch and the cluster's version of the rules for which the runner's build was last
-    /// checked against the state.
+    /// The session, the period of leadership and the cluster's version of the rules as of the last check in
+    /// `record_version`. That check runs again only if one of the three changes.
     recorded: Option<(SessionId, u64, u32)>,
-    /// A request for a session that waits for the proof that this node leads.
+    /// The node's request for a session, while it waits for a majority to confirm that this voter still leads.
     pending_grant: Option<PendingGrant>,
-    /// The leadership and the nonce of the newest request for a session, and when that nonce first arrived.
+    /// Identifies the node's newest request for a session by the period of leadership and the request's nonce. The node
+    /// repeats the request, and the instant is the arrival of its first copy.
     first_asked: Option<((u64, u64), Instant)>,
-    /// The pending proposals, in the order of the runner's messages. Their outcomes are read in that order.
+    /// The node's messages that were proposed to Raft, each with the receiver of its outcome. The outcomes are read
+    /// oldest first.
     under_way: VecDeque<(ProposedMessage, ProposalReply)>,
-    /// A batch of settlements that waits for its byte budget. No further message is read meanwhile, which keeps the
-    /// observations in order.
+    /// A batch of workers' results (settlements) that waits because too many bytes of such results are uncommitted. No
+    /// further message of the node is read meanwhile, which keeps its reports in order.
     held: Option<WaitingForPermit>,
-    /// The observations that were already proposed. Their repetitions are ignored, unless one of the proposals fails.
+    /// The range of the node's numbered reports that were already proposed to Raft. If the node repeats one of them,
+    /// the copy is ignored. The range is cleared if one of the proposals fails.
     submitted: Option<SubmittedObservations>,
-    /// The number of the current sequence of observations. A failure resets only its own sequence, and not a later one.
+    /// A counter that rises whenever `submitted` begins a new range of reports. Each proposal remembers its value, so
+    /// that the late failure of an old proposal does not clear a newer range.
     sequence: u64,
 }
 
-/// A sequence of observations with consecutive numbers that were all proposed. A runner repeats unconfirmed
-/// observations, and proposing each copy would add load to a leader that is already slow.
+/// A range of a node's numbered reports (observations) that were all proposed to Raft. A node repeats its reports until
+/// they are confirmed. This range identifies the copies, which would only add load to a leader that is already slow.
 #[derive(Debug, Clone, Copy)]
 struct SubmittedObservations {
     session: SessionId,
-    /// The leadership epoch in which the observations were proposed.
+    /// The period of leadership (epoch) in which these reports were proposed.
     epoch: u64,
     first: u64,
     last: u64,
 }
 
-/// The runner's newest request for a session. It replaces all earlier ones.
+/// A node's newest request for a session, which waits until this voter's leadership is confirmed. It replaces the
+/// node's earlier requests.
 struct PendingGrant {
     request: SessionRequest,
-    /// The leadership epoch in which the request arrived. The session may be granted only in that epoch.
+    /// The period of leadership (epoch) in which the request arrived. The session may be granted only during that
+    /// period.
     epoch: u64,
     proof: oneshot::Receiver<bool>,
 }
@@ -229,9 +240,11 @@ enum ProposedMessage {
     Observation {
         session: SessionId,
         number: u64,
-        /// The number of the sequence to which the observation belongs.
+        /// The value of `SessionStream::sequence` when this report was proposed. It identifies the range of reports
+        /// that must be proposed again if this one fails.
         sequence: u64,
-        /// A harmless substitute that is proposed under the same number if the rules refuse the observation.
+        /// A harmless report to propose under the same number if the state machine rejects this one. Reports apply
+        /// strictly in order, so a gap would block all later ones.
         instead: Option<Box<Observation>>,
     },
 }
@@ -251,8 +264,9 @@ impl SessionStream {
                 }
                 is_proven = next_proof(&mut self.pending_grant) => [self.grant(is_proven).await, None],
                 changed = leadership.changed() => if changed.is_ok() { [self.next_desired_state(), None] } else { return },
-                // Handle messages before changes of the state, because a busy state may change all the time. To keep
-                // messages from delaying the desired state, each message also sends it.
+                // This branch comes before the one for state changes, which could starve it in a busy cluster. So that
+                // messages cannot starve that branch in turn, each message also sends any update of the children to
+                // run.
                 message = messages.recv(), if self.under_way.len() < UNDER_WAY && self.held.is_none() => match message {
                     Some(message) => [self.handle_message(message).await, self.next_desired_state()],
                     None => return,
@@ -270,7 +284,8 @@ impl SessionStream {
         }
     }
 
-    /// Handles a message of the runner. A follower proposes nothing, and the runner repeats its message to the leader.
+    /// Handles one message from the node, and returns the immediate answer, if any. If this voter does not lead, it
+    /// proposes nothing, and the node repeats its message to the leader.
     async fn handle_message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
         let led = self.control.leader_epoch();
         match message {
@@ -280,7 +295,8 @@ impl SessionStream {
             }
             RunnerWord::Ask(request) if led.is_some() => self.handle_session_request(request).await,
             RunnerWord::Ask(_) => return self.name_other_voters(),
-            // A follower notes the session too, so that it can send the desired state as soon as it leads.
+            // Remember the session even on a follower. If it becomes the leader, it can then tell the node at once
+            // which children to run.
             RunnerWord::Holds { session, .. } => self.session = Some(session),
             RunnerWord::Observe { session, number, observation } => {
                 let epoch = led?;
@@ -294,13 +310,15 @@ impl SessionStream {
                 self.enforces.clone_from(&build.enforces);
                 self.control.builds.note(&self.node, build);
             }
-            // Beats go over a stream of their own.
+            // Ignore lease renewals (beats) here, because they have a stream of their own.
             RunnerWord::Beat { .. } => {}
         }
         None
     }
 
-    /// Puts the runner's version into the log, if its session was granted under rules that could not record it.
+    /// Writes to the log which version of the state machine's rules the node knows, and which resource limits it can
+    /// enforce, unless the state already has both. They are missing if the session was granted before the cluster was
+    /// upgraded.
     async fn record_version(&mut self) {
         let (Some(rules), Some(session), Some(epoch)) = (self.rules, self.session, self.control.leader_epoch()) else {
             return;
@@ -313,7 +331,8 @@ impl SessionStream {
         if cluster.head.rules < NODE_KNOWS.since {
             return;
         }
-        // The limits may enter the log only under newer rules, so they are recorded again when the rules are raised.
+        // Leave out the node's enforceable resource limits while the cluster uses rules that are too old to store them.
+        // This function runs again after an upgrade, and records them then.
         let enforces = self.enforces.clone().filter(|_| in_force >= LIMITS_KNOWN.since);
         self.recorded = Some((session, epoch, in_force));
         if cluster
@@ -321,7 +340,8 @@ impl SessionStream {
             .get(&self.node)
             .is_some_and(|node| node.current == Some(session) && (node.rules, &node.enforces) != (rules, &enforces))
         {
-            // If this leadership ends first, the next one tries again.
+            // Do not wait for the outcome. If this leader is deposed before the write, the next leader makes the same
+            // check.
             drop(
                 self.control
                     .submit_in(epoch, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
@@ -330,19 +350,18 @@ impl SessionStream {
         }
     }
 
-    /// Handles a request for a session. The request waits for a proof of leadership, a newer request replaces it, and
-    /// only one grant is under way at a time.
+    /// Handles a node's request for a session. The request waits until a majority confirms that this voter leads, and a
+    /// newer request replaces it. Requests are ignored while an earlier grant is being committed.
     ///
-    /// A leader that has lost its majority may not know that, and its proposals are committed when the majority
-    /// returns. Without these limits it would grant many sessions that the runner gave up long ago, and assign children
-    /// to each.
+    /// A leader may have lost its majority without knowing it. Without these precautions it would log a grant for every
+    /// request. When the majority returned, children would be assigned to sessions that the node gave up long ago.
     async fn handle_session_request(&mut self, request: SessionRequest) {
         if self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })) {
             return; // The runner asks again with each beat.
         }
         let epoch = self.control.leadership.borrow().epoch;
-        // Restart the search for a duplicate process with each new nonce. Before that, the runner itself may have sent
-        // beats for a late grant.
+        // Note when this request, identified by its nonce, first arrived. Only lease renewals after that time show that
+        // a second process runs under this name. Earlier ones may be the requester's own, for a session granted late.
         if self.first_asked.is_none_or(|(first, _)| first != (epoch, request.nonce)) {
             self.first_asked = Some(((epoch, request.nonce), Instant::now()));
         }
@@ -355,8 +374,8 @@ impl SessionStream {
         }
     }
 
-    /// Proposes the grant, unless another process may hold a session under this name. The runner asks again with each
-    /// beat.
+    /// Proposes the session that the node has requested, unless another process may hold a session under the same name.
+    /// If that is still unclear, it does nothing, because the node soon repeats its request.
     async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
         let PendingGrant { request, epoch, proof: _ } = self.pending_grant.take().filter(|_| is_proven)?;
         let nonce = request.nonce;
@@ -380,7 +399,8 @@ impl SessionStream {
         None
     }
 
-    /// Whether an observation must be proposed. A repetition need not be, unless a proposal of its sequence has failed.
+    /// Records the `number` of a node's report, and returns whether the report must be proposed to Raft. A copy of a
+    /// report that was already proposed is skipped, unless a proposal has failed since.
     fn is_new(&mut self, session: SessionId, epoch: u64, number: u64) -> bool {
         let known = self.submitted.as_mut().filter(|known| (known.session, known.epoch) == (session, epoch));
         match known {
@@ -394,8 +414,9 @@ impl SessionStream {
         true
     }
 
-    /// Records that a proposal of this sequence has failed, so all later ones fail too. They are proposed again when
-    /// the runner repeats them.
+    /// Handles the failed proposal of a node's report. Reports apply only in order, so the ones after it fail too. This
+    /// forgets that they were proposed, so that the node's next copies are accepted. A failure from an older `sequence`
+    /// is ignored.
     fn failed(&mut self, sequence: u64) {
         if sequence == self.sequence {
             self.submitted = None;
@@ -428,8 +449,8 @@ impl SessionStream {
         self.under_way.push_back((proposed, reply));
     }
 
-    /// The messages that report the outcome of a proposal to the runner, in order. There are none if the outcome is
-    /// unknown.
+    /// Handles the outcome of a proposed grant or report, and returns up to two messages to send to the node, in order.
+    /// There are none if the outcome is unknown.
     async fn handle_outcome(
         &mut self,
         (proposed, outcome): (ProposedMessage, Result<Outcome, NotProposed>),
@@ -453,21 +474,22 @@ impl SessionStream {
             (ProposedMessage::Session { nonce }, Err(why)) => {
                 [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
             }
-            // The new desired state goes first. A runner that gets the confirmation then already knows its
-            // consequences.
+            // Send the updated list of children to run before confirming the node's report. When the node gets the
+            // confirmation of an exit, for example, it then already knows about the restart.
             (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => {
                 [self.next_desired_state(), Some(LeaderWord::Applied { session, through })]
             }
             (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
                 [Some(LeaderWord::Over { session }), None]
             }
-            // The runner repeats its observations in order.
+            // An earlier report of the node is missing. The node will repeat its reports in order, so accept their
+            // copies again.
             (ProposedMessage::Observation { sequence, .. }, Err(Rejection::OutOfOrder { .. })) => {
                 self.failed(sequence);
                 [None, None]
             }
-            // An observation that the rules refuse would block all later ones, so a harmless substitute is proposed
-            // under its number.
+            // The state machine has rejected the node's report. Reports apply strictly in order, so propose a harmless
+            // substitute under the same number to unblock the later ones.
             (ProposedMessage::Observation { session, number, sequence: _, instead: Some(instead) }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
                 let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
@@ -484,10 +506,12 @@ impl SessionStream {
         }
     }
 
-    /// The runner's desired state, if it has changed since it was last sent in this leadership.
+    /// The message that tells the node which children to run, or `None` if nothing has changed since this leader last
+    /// sent it.
     fn next_desired_state(&mut self) -> Option<LeaderWord> {
         let session = self.session?;
-        // Never borrow the leadership and the state at once. With a writer waiting for each lock, that can deadlock.
+        // Read the leadership first, and borrow the state only afterwards. Holding the read locks of both watch
+        // channels at once can deadlock if a writer waits for each.
         let Some(epoch) = self.control.leader_epoch() else {
             self.sent = None;
             return None;
@@ -502,12 +526,12 @@ impl SessionStream {
             .next(&self.node, &cluster, index)
     }
 
-    /// Whether this node leads, and the runner can read routes.
+    /// Whether this voter leads, and the connected node is new enough to decode routing tables.
     fn sends_routes(&self) -> bool {
         self.rules >= Some(SERVICES.since) && self.control.leads()
     }
 
-    /// The routes of the services, if the runner should get them now.
+    /// The message with the services' routing table, if the table has changed and this node's turn to get it has come.
     fn next_routes(&mut self) -> Option<LeaderWord> {
         let routes = self.sends_routes().then(|| self.routes.take())??;
         Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
@@ -516,8 +540,8 @@ impl SessionStream {
         })
     }
 
-    /// The members of the Raft group, if they have changed since they were last sent in this leadership. A runner gets
-    /// them even before it has a session, because its configured voters may be outdated.
+    /// The message with the members of the Raft group, if they have changed since this leader last sent them. A node
+    /// gets it even before it has a session, because the voters in its configuration may be outdated.
     fn next_members(&mut self) -> Option<LeaderWord> {
         let epoch = self.control.leader_epoch()?;
         let stored = self.control.published.borrow().membership.clone();
@@ -528,19 +552,22 @@ impl SessionStream {
         members_of(&stored).map(LeaderWord::Members)
     }
 
-    /// The list of members with which a follower answers a request for a session. A runner that knows only this
-    /// follower can then find the leader. The list is committed, and any newer one replaces it.
+    /// Returns the list of Raft members, with which a follower answers a request for a session. A node that knows only
+    /// this follower can then find the leader. A follower's list may be old, but it is committed, and the node replaces
+    /// it with any newer one.
     fn name_other_voters(&self) -> Option<LeaderWord> {
         let has_leader = self.control.leadership.borrow().leader.is_some();
         let all = members_of(&self.control.published.borrow().membership)?;
-        // A list without this node would end the runner's only stream.
+        // Send the list only if it includes this voter. Otherwise the requesting node would close its stream to this
+        // voter, which may be its only one.
         let is_listed = all.members.iter().any(|member| member.name == self.control.own);
         (has_leader && is_listed && self.control.votes()).then_some(LeaderWord::Members(all))
     }
 }
 
-/// A harmless substitute for an observation that the rules refuse. An exit becomes `NeverStarted`, which the rules
-/// accept if the run was asked to stop. Other reports about a run become reports about a run that does not exist.
+/// Returns a harmless substitute for a node's report that the state machine has rejected, so that later reports can be
+/// applied. An exit becomes `NeverStarted`, which still ends the incarnation if it was asked to stop. Other reports
+/// about a process refer to incarnation 0, which does not exist, so they change nothing.
 fn in_place_of(observation: &Observation) -> Observation {
     match observation {
         Observation::Exited { path, incarnation, .. } | Observation::NeverStarted { path, incarnation } => {
@@ -573,7 +600,8 @@ async fn next_outcome(
     }
 }
 
-/// Waits until the held settlements get their byte budget. It never returns if there are none.
+/// Waits until there is room for the batch of workers' results in `held` among the uncommitted bytes, and returns that
+/// reservation. It never returns if no batch is waiting.
 async fn next_permit(held: &mut Option<WaitingForPermit>) -> Option<OwnedSemaphorePermit> {
     match held {
         Some(held) => (&mut held.permit).await,
@@ -581,7 +609,8 @@ async fn next_permit(held: &mut Option<WaitingForPermit>) -> Option<OwnedSemapho
     }
 }
 
-/// Waits for the proof of leadership that the pending request needs. It never returns if there is no request.
+/// Waits for the check of this voter's leadership that a pending request for a session needs, and returns whether it
+/// succeeded. It never returns if no request is pending.
 async fn next_proof(pending_grant: &mut Option<PendingGrant>) -> bool {
     match pending_grant {
         Some(pending_grant) => (&mut pending_grant.proof).await.unwrap_or(false),

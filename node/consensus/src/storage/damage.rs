@@ -31,8 +31,9 @@ pub(super) fn sizes(folder: &Path) -> Result<Vec<(PathBuf, u64)>, StorageError> 
     log_files(folder)?.into_iter().map(size).collect()
 }
 
-/// Compares the files with their sizes from before the log was opened, and returns the ends that were cut off. raft-log
-/// removes the last file completely if it ends inside its first record.
+/// Compares the log files with their sizes from `before` the log was opened, and returns the incomplete ends that
+/// opening has cut off. A missing file counts as cut to length 0, because the `raft-log` library removes a last file
+/// that ends inside its first record.
 pub(super) fn cut_off(before: Vec<(PathBuf, u64)>) -> Result<Vec<Cut>, StorageError> {
     let mut cuts = vec![];
     for (path, before) in before {
@@ -63,8 +64,8 @@ pub(super) fn why_refused(folder: &Path, error: io::Error) -> StorageError {
     }
 }
 
-// Whether an error comes from the operating system. If raft-log wraps such an error in its own text, only the kind
-// remains.
+// Whether an error comes from the operating system. The kind is checked as well as the OS error code, because the
+// `raft-log` library loses the code when it wraps an error in its own text.
 pub(super) fn is_from_the_system(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     error.raw_os_error().is_some()

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use pando_node_host::disk::remedy;
 
-/// The advice for a data folder that cannot be used. It warns against restoring a copy, because nobody can tell whether
-/// the copy is current. An older copy lacks votes and entries that the voter has acknowledged.
+/// The advice in error messages about a data folder that cannot be used. It warns against restoring a copy of the
+/// folder. The copy may lack votes and entries that the voter has acknowledged, which would break Raft's guarantees.
 pub(super) const START_EMPTY: &str = "move the data folder away but keep the certificate, and start the node again under the same name and address. \
      The node starts empty, and the leader adds it again if a majority of the voters is up; never restore an older \
      copy of a voter while the other voters keep running (if this is the only voter, restore its newest copy)";
 
-/// The reason why the log or a snapshot cannot be used. The storage never retries. Except for a failed transfer of a
-/// snapshot, the caller stops the node.
+/// The reason why the Raft log or a snapshot cannot be used. The storage never retries. Each of these errors stops the
+/// node, except a failed transfer of a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation has failed.
@@ -93,13 +93,13 @@ pub enum StorageError {
         /// A description of the format that was found, and of the newest known one.
         what: String,
     },
-    /// The state follows a version of the rules that this build does not know.
+    /// The cluster uses a newer version of the state machine's rules than this build knows.
     #[error(
         "the state uses rules of version {found}, but this build only knows versions up to {known}; nothing was \
          changed. Start the newer version of pando-node that ran here"
     )]
     NewerRules {
-        /// The version of the rules that the state follows.
+        /// The version of the state machine's rules that the cluster uses.
         found: u32,
         /// The newest version that this build knows.
         known: u32,

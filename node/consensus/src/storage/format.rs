@@ -6,9 +6,9 @@
 //!   payload        = version | kind | body                            the codec's version byte, then the variant
 //! ```
 //!
-//! Log ids and votes begin with different marker bytes, which also differ from every tag that the log writes before
-//! them. If the type of a record is damaged, the reader thus notices that at the next byte, before it trusts any length
-//! in the record.
+//! Each log record begins with a tag that gives its type. Log ids and votes begin with marker bytes that differ from
+//! each other and from all tags. If a tag is damaged, the reader thus finds the wrong marker after it, and stops before
+//! it trusts any length in the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +69,8 @@ pub struct StoredMembers {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum StoredPayload {
     Blank,
-    /// This module never encodes this variant, because [`Sealed`] already holds the encoded bytes.
+    /// A batch of commands. `encode_payload` never builds this variant, because a [`Sealed`] batch already holds the
+    /// bytes that encoding it would produce.
     Batch(Batch),
     Members(StoredMembers),
 }
@@ -81,13 +82,13 @@ pub fn encode_payload(payload: &Payload) -> Result<Bytes, CodecError> {
         EntryPayload::Blank => StoredPayload::Blank,
         EntryPayload::Membership(membership) => StoredPayload::Members(membership.into()),
     };
-    // Drop the spare capacity. The log keeps these bytes for long, and counts only their length against its memory
-    // limit.
+    // Shrink the allocation to fit with `into_boxed_slice`. The log caches these bytes for a long time, and counts only
+    // their length against its memory limit.
     Ok(codec::encode::<ENTRY_LIMIT>(&stored)?.into_boxed_slice().into())
 }
 
-/// Decodes the bytes of [`encode_payload`]. A batch stays encoded, so an unreadable batch causes an error only in
-/// [`Sealed::open`].
+/// Decodes the bytes of [`encode_payload`]. A batch of commands is not decoded yet, so an unreadable batch causes an
+/// error only later, in [`Sealed::open`].
 pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
     if let Some(sealed) = Sealed::stored(bytes) {
         return Ok(EntryPayload::Normal(sealed));

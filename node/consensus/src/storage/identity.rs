@@ -35,7 +35,7 @@ const FIRST_LINE: &str = "pando node 1";
 const FORMAT_PREFIX: &str = "pando node ";
 /// The format version of the data folder, as it appears in [`FIRST_LINE`].
 const FORMAT: u32 = 1;
-// These names exist in a data folder only if a node has run there.
+// The names of the Raft log and the snapshot in a data folder. If either exists, a node has run there before.
 const DATA_NAMES: [&str; 2] = ["log", "snapshot"];
 
 /// The reason why this node cannot use a data folder.
@@ -214,7 +214,8 @@ impl FolderIdentity {
         };
         let raft_id = after(raft_id, "raft-id")?.parse().map_err(|e| format!("its Raft id is not a number: {e}"))?;
         let identity = Self { cluster: after(cluster, "cluster")?, node: after(node, "node")?, raft_id };
-        // Compare the whole text, so that the checksum covers every byte.
+        // Verify the checksum by writing the parsed values out again and comparing the whole text. This detects a
+        // change to any byte.
         if identity.text() == text { Ok(identity) } else { Err("it does not match its checksum".into()) }
     }
 }

@@ -5,7 +5,7 @@
 //!   replication, apply ◄── the tail, or the same queue for older entries
 //! ```
 //!
-//! Raft runs on the thread that answers beats, so none of its calls may block on the disk. A change takes effect in
+//! Raft runs on the thread that renews leases, so none of its calls may block on the disk. A change takes effect in
 //! memory at once, and the storage thread writes all changes in order. Raft waits for the disk only to sync a vote, or
 //! if [`LogOptions::flush_queue_bytes`] bytes are still unsynced.
 //!
@@ -57,10 +57,10 @@ use super::wal::RecordedPayload;
 use crate::instruments::{Durations, Instruments};
 use crate::types::{Entry, LogId, Types, Vote, are_consecutive};
 
-/// The most bytes of entries that one read for replication returns. The entry that reaches the limit is still included.
+/// The most bytes of entries that one read for replication returns. The entry that crosses this size is still included.
 pub const READ_LIMIT: usize = 1 << 20;
-/// The bytes of synced entries that stay in memory, so that replication and the state machine can read them without the
-/// storage thread.
+/// The bytes of recent entries that stay in memory after they are synced. Replication and the state machine can then
+/// read them without waiting for the thread that accesses the disk.
 const RECENT_BYTES: usize = 4 << 20;
 
 /// The sizes and times with which the log is stored.
@@ -70,8 +70,8 @@ pub struct LogOptions {
     pub cache_bytes: usize,
     /// The size in bytes at which the log begins a new file. A purge frees only whole files. The default is 16 MiB.
     pub file_bytes: usize,
-    /// The time that the flush thread waits for further writes before it syncs. The default is 0. The proposer has only
-    /// one entry under way at a time, so neither the leader nor a follower would get another write meanwhile.
+    /// How long the log waits for further writes before an fsync, so that they can share it. The default is 0, because
+    /// the leader writes its next entry only after the last one is committed, so waiting would gain nothing.
     pub flush_window: Duration,
     /// The most bytes that may wait for their sync. Beyond that, an append blocks Raft until a sync ends. The default
     /// is 64 MiB.
@@ -85,15 +85,16 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    /// The options for a log of about `bytes` bytes. Each file takes a quarter of that, so that purges free the space
-    /// in steps. No value exceeds its default.
+    /// Returns options for a log of about `bytes` bytes in total. Each file gets a quarter of that size, because a
+    /// purge can free only whole files. No value exceeds its default.
     pub fn for_size(bytes: u64) -> Self {
         let most = Self::default();
         let within = |bytes: u64, most: usize| usize::try_from(bytes).unwrap_or(most).min(most);
         Self { cache_bytes: within(bytes, most.cache_bytes), file_bytes: within(bytes / 4, most.file_bytes), ..most }
     }
 
-    /// Shrinks the cache and the newest file, so that together they take at most a sixteenth of a small memory `limit`.
+    /// Reduces the sizes of the cache and of the log files for a node whose memory `limit` is small. The newest file is
+    /// held in memory too, so each of the two gets at most a 32nd of `limit`, but no less than 1 MiB.
     #[must_use]
     pub fn within_memory(self, limit: u64) -> Self {
         let most = usize::try_from(limit / 32).unwrap_or(usize::MAX).max(1 << 20);
@@ -113,22 +114,25 @@ pub struct LogStore {
 struct Shared {
     folder: Arc<Path>,
     cuts: Vec<Cut>,
-    /// Nobody holds this lock while waiting for the disk.
+    /// The log's positions and its newest entries. Nobody holds this lock while waiting for the disk.
     state: Mutex<StateInMemory>,
-    /// One permit for each byte that may still be appended before the next sync ends.
+    /// Limits the bytes that are appended but not yet synced. An append takes one permit per byte, and returns them
+    /// after its fsync.
     unsynced_budget: Arc<Semaphore>,
     most_unsynced: usize,
     thread: DropOnDiskThread<StorageThread>,
 }
 
-/// The log as it will be once the storage thread has written all changes.
+/// The in-memory view of the Raft log. It already includes the changes that still wait to be written to disk.
 #[derive(Debug)]
 struct StateInMemory {
     positions: LogPositions,
-    /// The commit index, if it has advanced since the last write. It is written together with the next change.
+    /// The commit index, if it has advanced since the last write to disk. It is written together with the next append,
+    /// vote or other change.
     unwritten_commit: Option<StoredLogId>,
     tail: Tail,
-    /// The first and last index of committed entries that a leader was found to lack.
+    /// The first and last index of entries that this voter knows to be committed, but that the leader does not have. It
+    /// is set only if the cluster has lost data.
     lost: Option<(u64, u64)>,
 }
 
@@ -146,7 +150,7 @@ pub struct LogExtent {
 /// One file of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileExtent {
-    /// The index of the log's last entry as of the end of this file.
+    /// The index of the last entry that the log had at the end of this file, or `None` if it had none yet.
     pub last: Option<u64>,
     /// The size of the file in bytes.
     pub bytes: u64,
@@ -155,8 +159,8 @@ pub struct FileExtent {
 impl LogStore {
     /// Opens or creates the log in `folder`, and cuts off an incomplete last record. This blocks on the disk.
     ///
-    /// This fails if the log is damaged as the module documentation describes, if it has a newer format, or if it is
-    /// already open in this or another process.
+    /// This fails if the log has any other damage, if it has a newer format, or if it is already open in this or
+    /// another process.
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let (files, cuts) = LogFiles::open(folder, options)?;
         let state =
@@ -179,7 +183,7 @@ impl LogStore {
         Self { took, ..self }
     }
 
-    /// Makes the syncs of the log count toward the measured delay of `disk`.
+    /// Makes the log report the duration of its fsyncs to `disk`, which tracks how slow the disk is.
     #[must_use]
     pub fn on(self, disk: Disk) -> Self {
         Self { disk, ..self }
@@ -197,9 +201,9 @@ impl LogStore {
         vote.is_none() && last.is_none()
     }
 
-    /// Checks that the log fits the snapshot that ends at the index `snapshot`. The snapshot must cover all purged
-    /// entries. An empty log beside a snapshot is refused too, because the saved vote was lost with the log, and the
-    /// voter might vote twice in a term.
+    /// Checks at startup that the log fits the snapshot that ends at the index `snapshot`. It fails if the snapshot
+    /// does not cover all purged entries. It also fails if there is a snapshot but the log was never written. The saved
+    /// vote was then lost with the log, so the voter might vote twice in a term.
     pub fn ensure_follows(&self, snapshot: Option<u64>) -> Result<(), StorageError> {
         let purged = self.state().positions.purged.map(|id| id.index);
         let what = if snapshot.is_some() && self.is_pristine() {
@@ -214,22 +218,24 @@ impl LogStore {
         Err(StorageError::Contradiction { path: self.shared.folder.to_path_buf(), what })
     }
 
-    /// Refuses a log that raises the rules beyond `known` after the entry `after`. This build would apply the later
-    /// entries by other rules than the voters that wrote them, and Raft would notice only after it has voted. Blocks on
-    /// the disk.
+    /// Fails if an entry after the index `after` switches the cluster to a newer version of the state machine's rules
+    /// than `known`. This build could not apply the later entries correctly. Checking at startup stops the node before
+    /// it votes in an election. This blocks on the disk.
     pub fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
         self.shared.thread.files().ensure_known_rules(after, known)
     }
 
-    /// Refuses a leader that has an entry of a later term at the index of a committed entry. Openraft assumes that this
-    /// cannot happen, and would continue on top of a different history.
+    /// Checks the log ids that a leader has `named` in a request. It fails if one has a later term than this voter's
+    /// committed entry at the same index, which means that the cluster has lost committed entries. Openraft assumes
+    /// that this cannot happen, and would continue on top of a different history.
     ///
-    /// After such a refusal, [`Self::extent`] fails too, which ends the node.
+    /// After such a failure, [`Self::extent`] fails too, which stops the node.
     pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
         let leader = StoredVote::from(leader);
         let mut state = self.state();
         let LogPositions { vote: Some(vote), committed: Some(committed), .. } = state.positions else { return Ok(()) };
-        // Ignore a deposed leader. It may have such entries without any fault, and Raft refuses it anyway.
+        // Look for a conflict with committed entries only if the sender is not a deposed leader. A deposed leader may
+        // have conflicting entries without any data loss, and Raft refuses its requests anyway.
         if (leader.term, leader.node) >= (vote.term, vote.node)
             && let Some(other) =
                 named.into_iter().find(|id| id.index <= committed.index && StoredLogId::from(id) > committed)
@@ -267,8 +273,8 @@ impl LogStore {
         StorageError::io("read the log in", self.shared.folder.as_ref())(error)
     }
 
-    /// Queues a change for the storage thread. The caller holds the lock, so the changes reach the disk in the same
-    /// order as the memory.
+    /// Queues a change for the thread that writes the log to disk. Taking `state` ensures that its lock is held, so the
+    /// changes reach the disk in the order in which they were made in memory.
     fn write(
         &self,
         state: &mut StateInMemory,
@@ -298,7 +304,8 @@ impl LogStore {
         older.await
     }
 
-    /// Works like [`Self::read`] within [`READ_LIMIT`], but returns nothing if the entry `from` is purged.
+    /// Works like [`Self::read`], and stops after about [`READ_LIMIT`] bytes. Returns no entries at all if the entry
+    /// `from` has been purged.
     async fn read_from(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, to, READ_LIMIT).await?;
         Ok(if entries.first().is_some_and(|first| first.log_id.index == from) { entries } else { Vec::new() })
@@ -336,7 +343,8 @@ fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl RaftLogReader<Types> for LogStore {
-    // Read in pieces while the caller applies the entries, because the range may be the whole log.
+    // Read the entries in batches as the stream is consumed, because the range may be the whole log and need not fit
+    // into memory.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -398,12 +406,13 @@ impl RaftLogStorage<Types> for LogStore {
         synced.await.map_err(io::Error::other)?
     }
 
-    // The commit index gets no sync of its own. A restarted node only uses it to apply entries before it has found a
-    // leader.
+    // Only remember the commit index, and write it with the next change instead of syncing it. Losing it is harmless: a
+    // restarted node uses it only to apply entries before it has found a leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let committed = committed.as_ref().map(StoredLogId::from);
         let mut state = self.state();
-        // After a snapshot was installed, the commit index may lie beyond the log until that is purged.
+        // Ignore a commit index beyond the last entry of the log. That happens after a snapshot was installed, until
+        // the purge that follows moves the log's end up to the snapshot.
         if committed <= state.positions.last && committed > state.positions.committed {
             state.positions.committed = committed;
             state.unwritten_commit = committed;
@@ -437,7 +446,8 @@ impl RaftLogStorage<Types> for LogStore {
             "appended entries must directly follow the last entry of the log"
         );
         state.positions.last = records.last().map(|(id, _)| *id).or(state.positions.last);
-        // Unsynced entries stay in the tail. A leader whose disk hangs can thus still replicate and apply them.
+        // Keep all unsynced entries in memory (`tail`), plus some recent synced ones. A leader whose disk hangs can
+        // thus still replicate and apply them.
         state.tail.extend(entries, most_unsynced - unsynced_budget.available_permits() + RECENT_BYTES);
         self.write(&mut state, LogChange::Append(records), move |result| {
             drop(taken);

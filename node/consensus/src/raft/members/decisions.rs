@@ -1,5 +1,5 @@
-//! Decides the next step of a requested change of members, and of the replacement of a member that lost its data. These
-//! functions are pure. [`super::MembershipTask`] asks the nodes and writes the changes.
+//! Decides the next step of an operator's change to the Raft membership, or of the replacement of a voter that lost its
+//! data. These functions are pure. [`super::MembershipTask`] contacts the nodes and writes the changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,19 @@ use pando_protocol::view::{MemberRole, MemberRow};
 use crate::raft::types::{LogId, RaftId};
 use crate::raft::wire::Introduction;
 
-/// The members as the leader sees them, and the log entry of that membership.
+/// The voters and learners as the leader sees them. Decisions about membership changes are based on this view.
 #[derive(Debug, Clone)]
 pub struct MembershipView {
     /// All voters and learners.
     pub members: Vec<MemberRow>,
     /// The Raft id of the leader.
     pub leader: RaftId,
-    /// The log entry of the membership. It is `None` before the first one.
+    /// The id of the log entry that set this membership, or `None` if the log has no membership yet.
     pub entry: Option<LogId>,
-    /// The version of the rules that the state follows.
+    /// The version of the state machine's rules that the cluster uses.
     pub rules: u32,
-    /// The newest version of the rules that each member knows, for the members that were asked.
+    /// The newest version of the state machine's rules that each Raft member supports. Members that were not asked, or
+    /// did not answer, are missing.
     pub known: BTreeMap<RaftId, u32>,
 }
 
@@ -32,7 +33,8 @@ pub enum Step {
     Done,
     /// Contact the new node, and add it as a learner.
     Reach,
-    /// Promote a learner. If a voter of the same name has lost its data, the same change removes it.
+    /// Promote a learner to a voter. If the learner replaces a voter of the same name that has lost its data, the same
+    /// change removes that voter.
     Vote {
         /// The Raft id of the learner.
         new: RaftId,
@@ -47,8 +49,8 @@ pub enum Step {
     Drop {
         /// The Raft id of the learner.
         id: RaftId,
-        /// Whether the learner answers but is behind. It may not know yet that it no longer votes, so it is worth
-        /// waiting for.
+        /// Whether the learner answers but lags behind the log. If it was just demoted, it may not know yet that it no
+        /// longer votes. Its removal is then delayed briefly, so that it still receives that entry.
         hears: bool,
     },
     /// The change is not possible now. The text says why, and what to do.
@@ -101,8 +103,8 @@ pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
     }
 }
 
-/// The steps that replace the member `name` if it has lost its data. `actual` is the node's current introduction.
-/// `is_over` is true if the leases of its old sessions have ended.
+/// Returns the steps that replace the Raft member `name` if it has lost its data. `actual` is what the node now reports
+/// about itself, including its Raft id. `is_over` is true if the leases of its old sessions have ended.
 pub fn replacement(
     name: &NodeName,
     actual: &Introduction,
@@ -120,7 +122,8 @@ pub fn replacement(
     let known = of_name().find(|member| member.raft_id == actual.raft_id);
     let address = of_name().next().map(|member| member.address.clone()).unwrap_or_default();
     match (known, voter) {
-        // The node has the log of another membership, and must not be taken in.
+        // The node has an unknown Raft id but already has a log. That log may come from another cluster, so do not add
+        // the node.
         (None, _) if actual.initialised => return Vec::new(),
         (None, Some(_)) if !is_over => return Vec::new(),
         (None, _) if now.ensure_known(actual.rules).is_err() => {}
@@ -136,7 +139,7 @@ pub fn replacement(
 /// A step in the automatic replacement of a member that lost its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VoterReplacement {
-    /// Remove a learner whose Raft id is lost.
+    /// Remove a learner whose Raft id the node no longer has, because it lost its data.
     Drop(RaftId),
     /// Add the new Raft id as a learner.
     Learn {
@@ -145,7 +148,7 @@ pub enum VoterReplacement {
         /// The address of the node.
         address: String,
     },
-    /// Promote the new id and remove the lost one, in a single change.
+    /// Promote the node's new Raft id to a voter and remove its old id, in a single change.
     Vote {
         /// The node's new Raft id.
         new: RaftId,
@@ -215,8 +218,8 @@ impl MembershipView {
         self.members.iter().filter(|member| member.role == MemberRole::Voter)
     }
 
-    /// Checks that a program which knows the rules up to version `known` can apply the log. A member with an older
-    /// program would stop with an error.
+    /// Checks that a node which knows the state machine's rules up to version `known` can apply this cluster's log. If
+    /// the cluster uses a newer version, that node would stop with an error.
     pub fn ensure_known(&self, known: u32) -> Result<(), String> {
         if known >= self.rules {
             return Ok(());
@@ -357,8 +360,8 @@ mod tests {
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "foreign data");
         let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
         assert_eq!(replacement(&n3, &empty, true, &now), [learn]);
-        // Once the learner has received entries, it reports that it is initialised. The leader then recognizes it by
-        // its new id.
+        // The node is now a learner under its new id 30. It has received entries and so reports that it is initialised,
+        // but that must not block its promotion.
         now.members.push(MemberRow { lag: Some(CAUGHT_UP + 1), ..member("n3", 30, MemberRole::Learner) });
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "it has not caught up");
         now.members[3].lag = Some(3);
@@ -369,7 +372,7 @@ mod tests {
             replacement(&n3, &actual(31, false), true, &now),
             [VoterReplacement::Drop(30), VoterReplacement::Learn { id: 31, address: "n3:1".into() }]
         );
-        // If the old id remains as a learner after the replacement, it is removed.
+        // If the node's old Raft id 3 remains as a learner after id 30 has become the voter, id 3 is removed.
         now.members[2].role = MemberRole::Learner;
         now.members[3].role = MemberRole::Voter;
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [VoterReplacement::Drop(3)]);
@@ -389,7 +392,8 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
-        // A voter that lost its data is not replaced either if it returns with an old program.
+        // A voter that lost its data is not replaced while it runs a release that does not know the cluster's version
+        // of the rules.
         let n3 = named("n3");
         let actual = |rules| Introduction { name: n3.clone(), raft_id: 30, initialised: false, rules };
         now.members[2] = silent("n3", 3, MemberRole::Voter);

@@ -46,7 +46,8 @@ async fn a_change_that_was_left_half_done_is_finished() {
     let [leader, other] = TestVoter::led_by_first(&cluster).await;
     let nodes = BTreeMap::from([leader.member(), other.member()]);
     let joint = Membership::new(vec![[1, 2].into(), [1].into()], nodes).unwrap();
-    // A leader refuses writes while a busy machine delays the answers to its heartbeats.
+    // Retry the write. On a busy machine the answers to heartbeats may be late, and the leader refuses writes
+    // meanwhile.
     let written = async {
         while leader.raft.append_membership(joint.clone(), EntryPayload::Blank, []).await.is_err() {
             sleep(PAUSE).await;

@@ -11,7 +11,7 @@ use super::super::types::{Entry, LeaderId, LogId};
 use super::*;
 use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
 
-/// A link from n1 to a node n2 that answers nothing by itself. The test serves n2's streams.
+/// Creates a Raft client from n1 to a node n2 that runs no Raft. The test itself reads and answers n2's streams.
 fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
     let near = cluster.node("n1");
     let far = cluster.node("n2");
@@ -202,7 +202,8 @@ fn deadlines_follow_the_longest_election_and_frequent_heartbeats_carry_the_commi
 async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_reason() {
     let cluster = Cluster::new("grove");
     let [_leader, follower, claimant] = TestVoter::led_by_first(&cluster).await;
-    // A wiped voter gets appends for the Raft id that it has lost. It must not acknowledge them under that id.
+    // The first request is for a Raft id that the follower does not have, as after a loss of its data. In the second,
+    // n3 claims the Raft id of n1. The follower must refuse both.
     for (to, node, because) in [(7, 3, "is for Raft id 7"), (2, 1, "belongs to n1")] {
         let mut link = network(&claimant.peers).link(Lane::Raft, to, &follower.member().1);
         let vote = Vote { leader_id: LeaderId { term: 99, node_id: node }, committed: true };

@@ -25,7 +25,7 @@ const POISON: Command = Command::RaiseRules(u32::MAX);
 
 type Machine = StateMachine;
 
-/// Works like the real rules, but [`POISON`] changes the state and then panics.
+/// Applies a command like the real state machine, except that [`POISON`] changes the state and then panics.
 fn apply_or_panic(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     if command == POISON {
         apply(cluster, Stamp { at: stamp.at + Duration::from_secs(1000), ..stamp }, Command::Tick);
@@ -41,7 +41,7 @@ fn batch(seconds: u64, commands: Vec<Command>) -> Sealed {
     Sealed::new(&Batch { stamp: Stamp { at: Duration::from_secs(seconds), wall: seconds }, commands }).unwrap()
 }
 
-/// The state after one tick at each of these times.
+/// The state after one `Command::Tick`, which only advances the clock, at each of these times.
 fn ticked(seconds: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::default();
     for at in seconds {
@@ -164,7 +164,8 @@ fn as_killed(folder: &Path) -> TempDir {
     for part in ["", "log"] {
         for entry in fs::read_dir(folder.join(part)).unwrap() {
             let entry = entry.unwrap();
-            // An unfinished snapshot may be renamed at any moment, and a start would remove it anyway.
+            // Skip unfinished snapshots. Their files may be renamed during the copy, and a starting node would remove
+            // them anyway.
             let is_unfinished = entry.path().extension().is_some_and(|extension| extension == "tmp");
             if !is_unfinished && entry.file_type().unwrap().is_file() {
                 fs::copy(entry.path(), copy.path().join(part).join(entry.file_name())).unwrap();
@@ -227,7 +228,7 @@ async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_sam
     assert!(retaining.await.unwrap_err().is_cancelled());
     let before = node.state();
     node.raft.shutdown().await.unwrap();
-    // Raft does not wait until a purge is on disk.
+    // Sync the log before its folder is copied, because Raft does not wait until a purge is on disk.
     node.log.sync().await.unwrap();
     let killed = as_killed(folder.path());
     let again = Node::start(killed.path(), RULES).await;

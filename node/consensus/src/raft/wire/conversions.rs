@@ -50,7 +50,8 @@ impl From<Vote> for types::Vote {
     }
 }
 
-/// Encodes an [`Entry`] as a frame. The bytes of a batch are copied unchanged.
+/// Encodes a log [`Entry`] as a network frame. A batch of commands is already encoded, so its bytes are copied
+/// unchanged.
 ///
 /// This fails if the entry exceeds the size limit of a frame.
 pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Vec<u8>, CodecError> {
@@ -58,7 +59,8 @@ pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Ve
     let payload = match payload {
         EntryPayload::Normal(sealed) => {
             let mut frame = codec::frame_behind(&log_id, sealed.behind_the_id())?;
-            // The appendix of the batch ends the frame, so the frame has the version of the batch.
+            // Copy the batch's codec version byte into the frame. That byte says whether extra fields follow the value,
+            // and the batch's extra fields are now at the end of the frame.
             frame[codec::LENGTH_BYTES] = sealed.bytes()[0];
             return Ok(frame);
         }
@@ -112,7 +114,8 @@ impl From<VoteRequest<Types>> for Ballot {
         Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer_from.is_some() }
     }
 }
-/// The request of an ordinary election. A ballot does not name the leader that began a transfer.
+/// Converts a vote request as for an ordinary election. The `transfer` flag is dropped, because openraft needs the vote
+/// of the leader that began the transfer, and the wire type does not carry that.
 impl From<Ballot> for VoteRequest<Types> {
     fn from(Ballot { vote, last, transfer: _ }: Ballot) -> Self {
         Self::new(vote.into(), last.map(Into::into))
@@ -316,7 +319,8 @@ mod tests {
         let entry = types::Entry { log_id: log_id(5), payload: EntryPayload::Normal(batch) };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
         assert_eq!(entry_in(&body).unwrap(), entry);
-        // The version, term, node and index take one byte each. The marker 251 announces a number of two bytes.
+        // Encode the index 5 in a needlessly long form. It is the fourth byte, after the version, term and node. The
+        // marker 251 announces a number of two bytes.
         let longer = [&body[..3], &[251, 5, 0], &body[4..]].concat();
         assert!(codec::decode::<Entry, FRAME_LIMIT>(&longer).is_ok(), "the codec takes it");
         assert!(entry_in(&longer).unwrap_err().to_string().contains("takes more bytes than it needs"));

@@ -9,7 +9,7 @@ use super::*;
 
 const BEAT: Duration = Duration::from_millis(200);
 
-/// Sends beats for this long, and returns the answers.
+/// Sends lease renewals (beats) for `session` during `time`, and returns the leader's answers.
 async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {

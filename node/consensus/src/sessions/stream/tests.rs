@@ -18,7 +18,8 @@ struct Runner {
 }
 
 impl Runner {
-    /// A runner with a session, on whose node one child was placed.
+    /// Simulates a node that gets a session and is assigned one child. Also returns the leader's message that assigns
+    /// the child.
     async fn start(plane: &FakeControlPlane) -> (Self, Desired) {
         let (to_leader, messages) = mpsc::channel(64);
         let (answer, from_leader) = mpsc::channel(64);
@@ -122,7 +123,8 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
         }
         assert_eq!(plane.grants_proposed(), [0; 0]);
         plane.proves.store(true, Ordering::Relaxed);
-        // Two requests arrive before the proof, so the second replaces the first.
+        // Two requests for a session arrive before the leader has confirmed its leadership, so only the second is
+        // granted.
         to_leader.send(RunnerWord::Ask(request(21))).await.unwrap();
         to_leader.send(RunnerWord::Ask(request(22))).await.unwrap();
         let received = tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
@@ -286,7 +288,8 @@ fn a_lease_that_a_stalled_leader_has_extended_is_not_taken_for_a_second_process(
         for _ in 0..3 {
             to_leader.send(RunnerWord::Ask(request(100))).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
-            // No task runs during this jump, as on a machine that is overloaded.
+            // Move the clock forward without running any task, to simulate a leader that stalls on an overloaded
+            // machine.
             tokio::time::advance(plane.lease_task.lease / 2).await;
         }
         while let Ok(message) = from_leader.try_recv() {
