@@ -9,9 +9,10 @@ use crate::raft::state_machine::{RULES, replay};
 use crate::raft::types::LogId;
 use crate::storage::log::LogStore;
 
-/// A state with every entry of one voter's log.
+/// The cluster state that results from applying every entry of one voter's log, committed or not.
 pub struct SurvivingState {
-    /// The rebuilt state. Its counters skip the numbers that the other voters may have used since the last entry.
+    /// The rebuilt state. Its counters for incarnations and messages are advanced, so that they do not repeat numbers
+    /// that the other voters may have used after this voter's last entry.
     pub cluster: Cluster,
     /// A warning for the operator that says where the log ends, and what may be missing.
     pub warning: String,
@@ -28,7 +29,8 @@ impl SurvivingState {
         let end = log.extent().await?.last.map_or(0, |last| last + 1);
         let mut last = applied;
         let mut written = cluster.events.values().last().map_or(0, |event| event.wall);
-        // Start at the last applied entry, unless it is purged. That entry is read only for its timestamp.
+        // Start at the last applied entry, unless it is purged. That entry is not applied again. It only tells when the
+        // log was last written, in case no later entry follows.
         let mut next =
             applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
         while next < end {
@@ -72,7 +74,7 @@ impl SurvivingState {
 
 const CHANGED: &str = "the log changed while it was read: try again";
 
-/// The warning about a file that the surviving voter does not have.
+/// The warning for a backup that lacks a file of a child, because the voter that made it does not have that file.
 pub fn missing_file(why: &str) -> String {
     format!("the backup lacks a file, so a child that needs it will not start: {why}")
 }

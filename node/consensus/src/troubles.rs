@@ -26,7 +26,8 @@ use tokio::time::Instant;
 pub use self::clocks::WallClock;
 pub use self::ports::FailingNodes;
 
-/// The report of another node is valid for this long. That node repeats it twice within this time.
+/// How long the troubles that another node has reported stay listed. While they last, that node repeats its report at a
+/// third of this interval.
 const REPORT_LIFETIME: Duration = Duration::from_secs(6);
 
 /// A kind of trouble.
@@ -63,7 +64,7 @@ impl TroubleKind {
         Self::CertificateExpires,
     ];
 
-    /// The kind of a trouble. It is `None` if a newer node has reported a kind that this one does not know.
+    /// The kind of a trouble, or `None` if a node with a newer build has reported a kind that this build does not know.
     pub fn of(trouble: &Trouble) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == trouble.kind)
     }
@@ -115,8 +116,8 @@ type Findings = BTreeMap<(TroubleKind, NodeName), String>;
 type Reports = BTreeMap<NodeName, (Instant, Vec<Trouble>)>;
 
 impl Troubles {
-    /// Replaces this node's own troubles of one kind with these nodes and messages. This logs each trouble that begins
-    /// or ends.
+    /// Sets the troubles of one kind that this node currently sees, in place of the earlier ones. `now` holds each
+    /// affected node with a message. This logs each trouble that begins or ends.
     pub fn set(&self, kind: TroubleKind, now: impl IntoIterator<Item = (NodeName, String)>) {
         let now: Findings = now.into_iter().map(|(node, message)| ((kind, node), message)).collect();
         self.found.send_if_modified(|found| {

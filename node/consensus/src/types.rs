@@ -76,7 +76,8 @@ impl fmt::Display for Outcomes {
     }
 }
 
-/// Whether `ids` continue a log that ends with `last`. Each must have the next index, and no earlier leader.
+/// Whether `ids` continue a log that ends with `last`. Each id must have the next index, and its leader id must not be
+/// lower than that of the entry before it.
 pub(crate) fn are_consecutive(mut last: Option<LogId>, ids: impl IntoIterator<Item = LogId>) -> bool {
     ids.into_iter().all(|id| match last.replace(id) {
         Some(before) => id.index.checked_sub(1) == Some(before.index) && id.leader_id >= before.leader_id,
@@ -84,7 +85,8 @@ pub(crate) fn are_consecutive(mut last: Option<LogId>, ids: impl IntoIterator<It
     })
 }
 
-/// Converts an instant of openraft to tokio's type, which openraft hides.
+/// Converts an openraft instant to a tokio instant. It goes through the elapsed time, because openraft does not expose
+/// the tokio instant that it wraps.
 pub fn moment(of_raft: openraft::type_config::alias::InstantOf<Types>) -> tokio::time::Instant {
     tokio::time::Instant::now() - openraft::Instant::elapsed(&of_raft)
 }

@@ -37,7 +37,8 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Takes over the node's cgroup if it is delegated, and logs what the node can enforce. The guard must not run yet.
+    /// Sets up the node's cgroup for runs if it is delegated to the node, and logs which resource limits the node can
+    /// enforce. Call this before the guard starts. `mark` is the random id of the node's data folder.
     pub fn prepare(mark: &str) -> Self {
         let runs = delegation::delegated_cgroup().and_then(|top| {
             take_over(&top, mark).map_err(|error| format!("its cgroup {} cannot be set up: {error}", top.display()))
@@ -73,7 +74,8 @@ impl Cgroups {
     }
 }
 
-/// The parent cgroup of the runs of an earlier node process with this mark, if that cgroup still exists.
+/// The parent cgroup of the runs that an earlier node process has left, if that cgroup still exists. `mark` is the
+/// random id of the node's data folder.
 pub fn left_over(mark: &str) -> Option<RunCgroup> {
     Some(runs_folder(&delegation::own_cgroup()?, mark)).filter(|runs| runs.exists()).map(RunCgroup)
 }
@@ -84,7 +86,8 @@ fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
     fs::create_dir_all(&leaf)?;
     for tries_left in (0..MOVE_TRIES).rev() {
         for pid in members(top) {
-            // The move fails if the process has ended. If a living process stays behind, the next step fails.
+            // Ignore a failed move, because the process may have ended. If a living process stays behind, enabling the
+            // controllers below fails.
             _ = write(&leaf.join("cgroup.procs"), pid.as_raw_nonzero());
         }
         match pass_controllers_down(top) {
@@ -103,8 +106,8 @@ fn pass_controllers_down(cgroup: &Path) -> io::Result<()> {
     available.try_for_each(|name| write(&cgroup.join("cgroup.subtree_control"), format!("+{name}")))
 }
 
-/// The path of the parent cgroup of all runs. The nodes of `pando dev` share one cgroup, so the name depends on the
-/// mark of the data folder.
+/// The path of the parent cgroup of all runs. The nodes of `pando dev` share one cgroup, so the name includes a hash of
+/// `mark`, the random id of the node's data folder.
 fn runs_folder(top: &Path, mark: &str) -> PathBuf {
     top.join(format!("runs-{:x}", limit_of(mark.as_bytes())))
 }

@@ -80,13 +80,14 @@ impl PreparedConfinement {
         Ok(())
     }
 
-    /// Changes the user permanently. The process enters the child's folder first, because the new user may not be able
-    /// to reach it.
+    /// Switches this process to the child's user, permanently. The process enters the child's folder first, because the
+    /// new user may lack the permission to reach it by its path.
     pub fn become_user(&self) -> io::Result<()> {
         if let Some((folder, _)) = &self.own_folder {
             rustix::process::fchdir(folder)?;
         }
-        // The process shares its memory with the reaper, so it must not use the C library's versions of these calls.
+        // Use raw system calls. This process still shares its memory with the reaper, and the C library's wrappers
+        // would act on the reaper's list of threads in that memory.
         if let Some(RunAccount { uid, gid, groups }) = &self.account {
             set_thread_groups(groups)?;
             set_thread_res_gid(*gid, *gid, *gid)?;
@@ -95,7 +96,8 @@ impl PreparedConfinement {
         Ok(())
     }
 
-    /// The path by which the process reaches the working folder after [`Self::become_user`].
+    /// The path by which the process reaches `folder` after [`Self::become_user`]. If the user changes, a path inside
+    /// the child's own folder becomes relative, because the new user may not be allowed to traverse the folders above.
     pub fn path_to(&self, folder: &Path) -> PathBuf {
         let below = self.own_folder.as_ref().and_then(|(_, own)| folder.strip_prefix(own).ok());
         below.map_or_else(|| folder.to_owned(), |below| Path::new(".").join(below))
@@ -140,7 +142,8 @@ impl RunAccount {
         let Confinement { work, own_folder, worker_socket, .. } = order.confinement.as_ref();
         let work = Path::new(OsStr::from_bytes(work));
         let uid = Some(self.uid.as_raw());
-        // Only the owner of a pipe can open it again as /dev/stdout. Some sandboxes do not allow the change.
+        // Give the output pipes to the child's user, because only their owner can reopen them as `/dev/stdout`. Errors
+        // are ignored, because some sandboxes forbid the change.
         output.iter().for_each(|pipe| _ = fchown(pipe, uid, None));
         let folder = ownership::open_own_folder(work, own_folder)?;
         if order.run.probe == 0 {
@@ -152,7 +155,8 @@ impl RunAccount {
     }
 }
 
-/// Adds the variables of `env_file` that nothing else has set.
+/// Adds the variables from the files of the spec key `env_file`. They override values that are only inherited from the
+/// node's environment, but no others.
 fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>) -> Result<(), String> {
     let Confinement { variable_files, inherited, work, own_folder, .. } = confinement;
     let mut variables = BTreeMap::new();
@@ -179,8 +183,8 @@ fn open_secret(path: &str) -> io::Result<File> {
     Ok(rustix::fs::open(path, WITHOUT_WAITING, Mode::empty())?.into())
 }
 
-/// Opens a file in the child's own folder without following links. The child can change that folder, and the reaper may
-/// run as root.
+/// Opens a file in the child's own folder without following symbolic links. The reaper may run as root, so a link that
+/// the child has planted could otherwise expose any file of the machine.
 fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
     let mut parts = own_folder.split('/').chain(path.split('/')).filter(|part| !part.is_empty());
     parts.try_fold(File::open(work)?, |above, part| {
@@ -191,7 +195,7 @@ fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
     })
 }
 
-/// The content of a file without its final line break. No error quotes the content.
+/// Reads a secret from a file, and removes its final line break. Error messages never include the content.
 fn read_secret(file: File) -> io::Result<Vec<u8>> {
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));

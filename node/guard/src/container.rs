@@ -34,7 +34,8 @@ use crate::marks::limit_of;
 use crate::runc::find_runc;
 use crate::{MARK_VARIABLE, ownership, sys};
 
-/// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on it.
+/// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on this
+/// file, to show that the image is in use.
 pub const SETTINGS_FILE: &str = "image.json";
 /// The subfolder of an unpacked image that holds its root file system.
 pub const CONTENT_FOLDER: &str = "content";
@@ -42,7 +43,8 @@ pub const CONTENT_FOLDER: &str = "content";
 const RECORDS: &str = "/run/pando-runc";
 /// The exit code if the container cannot be prepared. Docker uses the same.
 const CANNOT_START: i32 = 125;
-/// The first byte of a failure report to the reaper. The error message follows it.
+/// The first byte that this process writes to the reaper's pipe if the container cannot start. The error message
+/// follows.
 pub(crate) const FAILURE_TAG: u8 = u8::MAX;
 /// The prefix of the names of all variables that are meant for the container.
 const INSIDE: &str = "INSIDE_";
@@ -89,12 +91,12 @@ pub struct ContainerPlan {
 }
 
 impl ContainerPlan {
-    /// The command line that runs `command` in a new container. For a probe, it runs `command` in the existing
-    /// container.
+    /// The command line that runs `command` in a new container. If `is_probe` is set, `command` is a health check, and
+    /// runs in the run's existing container instead.
     pub fn command(&self, is_probe: bool, command: impl Iterator<Item = String>) -> Vec<String> {
         let subcommand = if is_probe { "exec" } else { "run" };
-        // The reaper is a fork of this program, so `/proc/self/exe` is the right build even after an upgrade has
-        // replaced the file.
+        // The reaper executes this command line, and it runs the same build as the node. So `/proc/self/exe` is that
+        // build, even after an upgrade has replaced the program's file.
         let own = ["/proc/self/exe", "container", subcommand, &serde_json::to_string(self).unwrap_or_default()];
         own.into_iter().map(String::from).chain(command).collect()
     }
@@ -117,7 +119,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
 }
 
 /// Adds a prefix to the names of a container's variables, so that a variable such as `LD_PRELOAD` has no effect outside
-/// the container. The mark also stays under its own name.
+/// the container. `PANDO_MARK` also stays under its own name, because leftover processes are found by it.
 pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mark = environment.iter().find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes())).cloned();
     environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
@@ -193,15 +195,16 @@ impl Runc {
         Ok(Self { program: find_runc()?, mark: std::env::var(MARK_VARIABLE).unwrap_or_default() })
     }
 
-    /// A command that runs runc. It gets no variable except the mark by which a sweep finds it, because runc acts on
-    /// variables such as `NOTIFY_SOCKET`.
+    /// A command that runs runc. Its environment is cleared, because runc acts on variables such as `NOTIFY_SOCKET`.
+    /// Only `PANDO_MARK` is set, so that a leftover runc can be found and killed.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command.env_clear().env(MARK_VARIABLE, &self.mark).args(["--root", RECORDS]);
         command
     }
 
-    /// The name of a run's container. It includes the mark, because several nodes may share a machine.
+    /// The name of a run's container. Several nodes may share a machine, so the name includes a hash of the random id
+    /// of this node's data folder.
     fn name(&self, run: impl std::fmt::Display) -> String {
         format!("pando-{:x}-{run}", limit_of(self.mark.as_bytes()))
     }

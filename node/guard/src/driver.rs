@@ -1,5 +1,5 @@
-//! The guard's main loop. It reads the messages of node and reapers, passes them to the rules, and carries out the
-//! resulting actions.
+//! The guard's main loop. It reads the messages of node and reapers, passes them to the state machine [`GuardRules`],
+//! and carries out the resulting actions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::OpenOptions;
@@ -24,21 +24,22 @@ use super::sys::{self, Fork};
 use super::tree;
 use crate::cgroups::RunCgroup;
 
-/// The most messages that one round reads from the node, so that a flood cannot delay a fence.
+/// The most messages that one iteration of the main loop reads from the node. Without this bound, a flood of messages
+/// could delay killing the children when the lease runs out.
 const MESSAGES_PER_ROUND: usize = 32;
-/// The pauses between two checks for orphans that are being killed. The longer one applies after `SHORT_ROUNDS` checks,
-/// if the kernel is slow to end them.
+/// The pauses between two checks whether the killed processes of a dead reaper are gone. `LATER_PAUSE` applies after
+/// `SHORT_ROUNDS` checks, so that the guard does not spin if the kernel is slow to end them.
 const FIRST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000 };
 const LATER_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const SHORT_ROUNDS: u32 = 100;
-/// The guard's nice value. A high priority keeps a busy machine from delaying a fence. Only a privileged guard can set
-/// it.
+/// The guard's nice value. With a high priority, the guard kills the children on time when the lease runs out, even on
+/// a busy machine. Only a privileged guard can set this value.
 const NICENESS: i32 = -10;
 /// The guard's OOM score adjustment. A low score makes the kernel kill children before their guard. Only a privileged
 /// guard can set it.
 const OOM_SCORE: &str = "-900";
 
-/// The rules of the guard, with the processes and descriptors that they control.
+/// The guard's state machine, together with the processes and descriptors on which its actions are carried out.
 pub struct Driver {
     rules: GuardRules,
     node: Option<OwnedFd>,
@@ -52,18 +53,20 @@ pub struct Driver {
     reapers: BTreeMap<RunId, ReaperHandle>,
     /// The run of each reaper that the guard has not waited for yet, by process id.
     unreaped: BTreeMap<i32, RunId>,
-    /// An epoll instance with the sockets of all reapers, so that the cost of a round does not grow with their number.
+    /// An epoll instance with the sockets of all reapers, so that the cost of waiting does not grow with their number.
     sockets: OwnedFd,
     /// The run of each watched socket, by its descriptor.
     watched: BTreeMap<u64, RunId>,
-    /// The descriptors that came with start orders, until the reaper is forked.
+    /// The descriptors for each run's standard streams. They come with the start order, and wait here until the run's
+    /// reaper is forked.
     outputs: BTreeMap<RunId, Vec<OwnedFd>>,
     /// Messages for the node that are not sent yet. Each run causes only a few, so the number of runs bounds this
     /// queue.
     outgoing: VecDeque<Parcel>,
-    /// The number of checks since the guard inherited orphans, or `None` if it has none.
+    /// How often the guard has checked whether the processes that it inherited from dead reapers are gone. `None` if
+    /// there are no such processes.
     orphans: Option<u32>,
-    /// The cgroups of lost reapers that still have processes.
+    /// The cgroups that still have processes although their reaper has died.
     abandoned: Vec<RunCgroup>,
     finished: Option<Vec<SessionId>>,
     buffer: Vec<u8>,
@@ -119,8 +122,8 @@ impl Driver {
         })
     }
 
-    /// Runs until the node has ended and all runs are gone. If the node died, this then sends the obituaries. The error
-    /// tells the operator why they could not be sent.
+    /// Runs until the node has ended and all runs are gone. If the node died, this then reports its death to a voter
+    /// through `report`. An error tells the operator why that report failed.
     pub fn run(mut self, report: &mut SendObituary<'_>) -> Result<(), String> {
         loop {
             let mut changed = self.wait();
@@ -149,7 +152,7 @@ impl Driver {
             watched.push(PollFd::new(node, interest));
         }
         let pause = self.orphans.map(|rounds| if rounds < SHORT_ROUNDS { &FIRST_PAUSE } else { &LATER_PAUSE });
-        // An interrupted call only causes one more round.
+        // Errors are ignored. If `poll` is interrupted, the main loop just runs once more.
         let _ = poll(&mut watched, pause);
         if watched[0].revents().is_empty() {
             return Vec::new();
@@ -182,8 +185,9 @@ impl Driver {
         reaped
     }
 
-    /// Reads all messages of these reapers. A reaper counts as gone only when its socket has closed *and* the guard has
-    /// waited for it. Only then are its orphans certain to be children of the guard.
+    /// Reads all messages of these reapers, and notices the reapers that are gone. A reaper counts as gone only when
+    /// its socket has closed *and* the guard has collected its exit status. Only then is it certain that the guard has
+    /// inherited the reaper's remaining processes, and can kill them.
     fn read_from_reapers(&mut self, readable: &[RunId]) {
         let mut messages = Vec::new();
         for run in readable {
@@ -255,7 +259,8 @@ impl Driver {
         *rounds = rounds.saturating_add(1);
         let spared: BTreeSet<i32> = self.unreaped.keys().copied().collect();
         self.abandoned.retain(|cgroup| !cgroup.try_remove());
-        // A killed process stays a child until it is reaped, so no process escapes between two checks.
+        // Kill all children except the reapers. A killed process stays in the list of children until it is reaped, and
+        // by then the guard has inherited its subprocesses. So if no such child is found, no orphan is left.
         if !tree::kill_children(&spared) && self.abandoned.is_empty() {
             self.orphans = None;
             self.step(GuardInput::OrphansGone);
@@ -270,8 +275,8 @@ impl Driver {
         }
     }
 
-    /// Kills the main processes before their reapers get the order. Hundreds of reapers take a while to be scheduled,
-    /// and a fence must not wait for that.
+    /// Sends SIGKILL directly to the main process of each run that `actions` kill, before its reaper gets the order.
+    /// Hundreds of reapers take a while to be scheduled, and the children must be dead before their lease runs out.
     fn kill_mains(&self, actions: &[GuardAction]) {
         for action in actions {
             if let GuardAction::Order(run, ToReaper::Kill) = action
@@ -328,8 +333,8 @@ impl Driver {
 
     fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<ReaperHandle> {
         let (ours, theirs) = socket::pair()?;
-        // The lock arrives with the configuration. If the reaper did not hold it, no later node process could prove
-        // that this run is gone.
+        // Every reaper must inherit the lock of the data folder, which the node sends with the configuration. A later
+        // node process takes a free lock as proof that no reaper is left.
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
         epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
@@ -356,15 +361,15 @@ impl Driver {
     fn order(&mut self, run: RunId, order: &ToReaper) {
         let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else { return };
         let sent = Parcel::new(order).map_err(io::Error::other).and_then(|parcel| socket::send(socket, &parcel));
-        // A reaper whose socket is full does not read its orders, so the guard kills it. The guard notices a dead
-        // reaper when its socket closes.
+        // A full socket means that the reaper does not read its orders, so kill it. Any other error means that the
+        // reaper is dead, which the guard notices when it next reads from that socket.
         if sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.kill_reaper(run);
         }
     }
 
     fn kill_reaper(&self, run: RunId) {
-        // After a process was reaped, another process may have its id.
+        // Skip a reaper that was already reaped, because another process may have its id by now.
         if let Some(reaper) = self.reapers.get(&run).filter(|reaper| !reaper.reaped) {
             let _ = sys::signal_process(reaper.pid, libc::SIGKILL);
         }
@@ -378,7 +383,8 @@ impl Driver {
             }
             message => message,
         };
-        // The guard's messages are far below the size limit. They are dropped if the node is gone.
+        // Encoding cannot fail, because the guard's messages are far below `MESSAGE_LIMIT`. If the node is gone, the
+        // message is dropped.
         if let (Ok(parcel), true) = (Parcel::new(&message), self.node.is_some()) {
             self.outgoing.push_back(parcel);
         }
@@ -399,7 +405,8 @@ impl Driver {
 
     #[expect(clippy::disallowed_methods, reason = "after all children are gone")]
     fn end(mut self, over: &[SessionId], report: &mut SendObituary<'_>) -> Result<(), String> {
-        // All children are gone, so a new node process may start while the guard reports the death of the old one.
+        // Release the lock of the data folder. All children are gone, so a new node process may start while the guard
+        // reports the death of the old one.
         self.lock = None;
         super::sentinel::dismiss(io::stdout());
         let Some(configuration) = &self.configuration else { return Ok(()) };
@@ -413,7 +420,7 @@ impl Driver {
                     return Err(format!("the cluster refused the obituary of {} under {session}", configuration.node));
                 }
                 Ok(_) => {}
-                // The obituaries of the other sessions would fail in the same way.
+                // Give up here, because the reports for the remaining sessions would fail in the same way.
                 Err(why) => {
                     return Err(format!(
                         "the death of {} under {session} could not be reported ({why}); the cluster waits for its \
@@ -431,7 +438,8 @@ fn key_of(socket: &OwnedFd) -> u64 {
     socket.as_raw_fd().unsigned_abs().into()
 }
 
-/// Raises the limit of open files, because each run takes a descriptor. Returns the old limit, for the children.
+/// Raises the guard's limit of open files, because each run takes descriptors. Returns the old limit, which is restored
+/// for the children.
 fn raise_open_files() -> Option<Rlimit> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

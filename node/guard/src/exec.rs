@@ -28,7 +28,8 @@ pub struct PreparedProgram {
     environment: Strings,
     folder: CString,
     make_folder: bool,
-    /// The value of `RLIMIT_LOCKS` by which a sweep finds the process.
+    /// The value to set as `RLIMIT_LOCKS`. It tags the process as belonging to this node, so that it can be found and
+    /// killed if it is left over.
     mark: u64,
     confinement: PreparedConfinement,
     is_probe: bool,
@@ -78,8 +79,8 @@ enum ExecStep {
 }
 
 impl PreparedProgram {
-    /// Prepares a start order. The error is a message for the user. It says that the command is invalid, or that the
-    /// user, the limits or the secrets cannot be prepared.
+    /// Prepares a start order for exec. The error is a message for the operator. It says that the command is invalid,
+    /// or that the child's user, resource limits or secrets cannot be set up.
     pub fn prepare(order: &StartOrder, output: &[OwnedFd]) -> Result<Self, String> {
         let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
         let mut environment = order.environment.clone();
@@ -128,8 +129,8 @@ impl PreparedProgram {
         if let Err(error) = isolate(setup) {
             return (ExecStep::Isolation, error);
         }
-        // This must come before the limits. On older kernels it needs a free descriptor, and the limit `open_files` may
-        // leave none.
+        // Set close-on-exec before the resource limits apply. On older kernels this call needs a free descriptor, and
+        // the limit `open_files` may leave none.
         sys::close_descriptors_on_exec();
         if let Err(error) = self.confinement.apply_limits() {
             return (ExecStep::Limits, error);
@@ -143,7 +144,8 @@ impl PreparedProgram {
         }
         self.confinement.apply_umask();
         sys::reset_signals();
-        // The start of a container has succeeded only when `pando-node container` has become runc.
+        // For a container, keep the failure pipe open through this exec, because the reaper takes its closing as a
+        // successful start. The exec only starts `pando-node container`, which may still fail before it executes runc.
         if self.is_container
             && let Err(error) = sys::pass_through_exec(setup.failure)
         {
@@ -166,8 +168,9 @@ impl PreparedProgram {
         (ExecStep::Exec, worst)
     }
 
-    /// Writes the searched PATH to the child's standard error. The cluster stores that output with the exit, and only
-    /// once for equal exits. If the error message contained the long PATH, it would fill every line about the child.
+    /// Writes the PATH in which the program was not found to the child's standard error, which the cluster stores with
+    /// the exit. The PATH is left out of the error message, because it is long and that message appears in every status
+    /// line about the child.
     fn print_search_path(&self) {
         if let Some(Search { path, node }) = &self.search {
             let line = format!("the PATH of {node}: {path}\n");
@@ -178,8 +181,8 @@ impl PreparedProgram {
     fn enter_folder(&self) -> io::Result<()> {
         let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
         let path = self.confinement.path_to(folder);
-        // Check first, because on a frozen file system `mkdir` blocks even if the folder exists. That must not make a
-        // health check fail.
+        // Call `mkdir` only if the folder is missing. On a frozen file system it blocks even if the folder exists, and
+        // a health check that starts through this code would time out.
         if self.make_folder && !path.is_dir() {
             std::fs::create_dir_all(&path)?;
         }
@@ -190,7 +193,8 @@ impl PreparedProgram {
         Ok(())
     }
 
-    /// Turns the report of [`PreparedProgram::exec_or_exit`] into an error message. Returns `None` for an empty report.
+    /// Turns the bytes that a failed [`PreparedProgram::exec_or_exit`] wrote to its pipe into an error message. Returns
+    /// `None` if `report` is empty.
     pub fn failure(&self, report: &[u8]) -> Option<String> {
         let (step, errno) = report.split_first()?;
         if *step == container::FAILURE_TAG {
@@ -262,7 +266,7 @@ fn warn_if_unreachable() {
 
 fn die_with(parent: Pid) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    // If the parent died before the call above, the death signal never comes.
+    // If the parent died before the death signal was set, that signal never comes, so exit now.
     if rustix::process::getppid() != Some(parent) {
         sys::exit_now(127);
     }
@@ -272,11 +276,11 @@ fn die_with(parent: Pid) -> io::Result<()> {
 /// Makes this process die with its parent, and resets the settings that it must not inherit from the guard.
 fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
     die_with(setup.parent)?;
-    // The run gets its own process group, to which the reaper sends signals. It stays in the guard's session, which has
-    // no terminal. Linux may share the processor equally between sessions, so children with sessions of their own could
-    // starve the node.
+    // Give the run its own process group, to which the reaper sends signals. It gets no Unix session of its own, and
+    // stays in that of the guard, which has no terminal. Linux may share the processor equally between sessions, so
+    // many children with their own sessions could starve the node.
     rustix::process::setpgid(None, None)?;
-    // The next three settings are optional, because containers may forbid them.
+    // Errors of the next three calls are ignored, because a container may forbid them.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     if let Some(niceness) = setup.niceness {
         let _ = rustix::process::setpriority_process(None, niceness);
@@ -302,7 +306,8 @@ fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
 }
 
 fn candidates(path: &[u8], name: &str) -> Result<Vec<CString>, String> {
-    // Skip empty entries. They would mean the working folder, so a child's own files could be run as programs.
+    // Skip empty entries of PATH. They stand for the working folder, where the child's own files could be mistaken for
+    // the program.
     let folders = path.split(|byte| *byte == b':').filter(|folder| !folder.is_empty());
     folders.map(|folder| text(Path::new(OsStr::from_bytes(folder)).join(name).as_os_str().as_bytes())).collect()
 }

@@ -1,7 +1,8 @@
 //! `pando-node launch -- program args…` is the main process of a service or container, and the parent of the node.
 //!
-//! The launcher forwards signals and reaps orphans. If the node dies, the launcher waits for the guard. Otherwise
-//! systemd or the kernel would kill the guard before it has sent its obituary. The launcher never restarts the node.
+//! The launcher forwards signals and reaps orphans. If the node dies, the launcher stays alive until the guard has
+//! reported that death to the cluster. If it exited at once, systemd or the kernel would kill the guard too early. The
+//! launcher never restarts the node.
 #![expect(clippy::disallowed_types, reason = "the launcher has no runtime")]
 
 use std::collections::BTreeSet;
@@ -17,8 +18,8 @@ use rustix::process::{Pid, WaitStatus};
 use crate::sys::{self, Fork, Strings};
 use crate::{LONGEST_OBITUARY, PROCESS_NAME, procfs, tree, write_stderr};
 
-/// How long the guard may take to clean up after a dead node. No lease depends on this limit, because the reapers kill
-/// the children at once even if the guard hangs.
+/// How long the launcher waits for the guard to kill the children of a dead node. Ending them before the lease runs out
+/// does not depend on this time, because the reapers kill them at once even if the guard hangs.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 /// The exit code of the launcher if a signal ended the node.
 const KILLED: u8 = 70;
@@ -108,10 +109,10 @@ impl Launcher {
     /// Waits for signals and handles them. Returns whether any child is left.
     fn wait(&mut self, limit: Option<Duration>) -> bool {
         let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-        // An interrupted call only causes one more round.
+        // Errors are ignored. If `poll` is interrupted, the loop around this function just calls it again.
         let _ = poll(&mut [PollFd::new(&self.signals, PollFlags::IN)], limit.as_ref());
         for signal in sys::take_signals(&self.signals) {
-            // After the node was reaped, another process may have its id.
+            // Forward signals only until the node is reaped, because another process may have its id after that.
             if PASSED_ON.contains(&signal) && self.ended.is_none() {
                 let _ = sys::signal_process(self.main, signal);
             }
@@ -130,8 +131,8 @@ impl Launcher {
     }
 }
 
-/// Whether the guard has killed all children and only has to send its obituary. Sending may take as long as several
-/// elections.
+/// Whether the guard has killed all children, and only has to report the node's death to a voter. The launcher then
+/// waits longer, because that report may have to wait for several elections.
 fn only_the_guard_is_left() -> bool {
     let (Ok(living), children) = (procfs::living(), tree::children().pids) else { return false };
     let is_below =

@@ -16,8 +16,10 @@
 //! | The lease | The guard kills the children of the session, whatever the node does. |
 //!
 //! The guard has one thread, and never blocks on the node or on a disk. `rules` makes its decisions, and `driver`
-//! carries them out. The guard has no network code, so the caller of [`main`] supplies a function that sends an
-//! obituary. The guard never restarts a child.
+//! carries them out. The guard never restarts a child.
+//!
+//! An *obituary* is the report that a node and all its children are dead. The guard has no network code, so the caller
+//! of [`main`] supplies a function that sends it.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 #![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
@@ -62,8 +64,11 @@ pub use remedy::remedy;
 pub use rules::{GuardAction, GuardInput, GuardRules};
 pub use sweep::{SweepError, find_marked, sweep};
 
-/// The guard kills this long before a lease ends. The margin covers clock rates that differ by 0.1 %, a guard that is
-/// scheduled 100 ms late, and 50 ms for SIGKILL to take effect. The runner subtracts it when it computes the kill time.
+/// How long before the end of a lease the guard kills the children. The node subtracts this margin when it computes the
+/// kill time for the guard.
+///
+/// It covers clock rates that differ by 0.1 %, a guard that is scheduled 100 ms late, and 50 ms for SIGKILL to take
+/// effect.
 pub const FENCE_MARGIN: Duration = Duration::from_millis(150);
 
 /// The name of the guard in process lists.
@@ -72,8 +77,9 @@ pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 /// Runs `pando-node guard`, which the node starts with a socket as standard input. Call this before any thread, runtime
 /// or logger exists. The process exits with 0, or with 70 if it could not report the death of the node.
 pub fn main(report: &mut SendObituary<'_>) -> ! {
-    // A new session keeps signals from the node's terminal away from the guard and the children. It also gives them a
-    // share of the processor that is separate from the node's. The call fails only if a user started the guard by hand.
+    // A new Unix session keeps signals from the node's terminal away from the guard and the children. Linux may also
+    // give it a share of the processor that is separate from the node's. The call fails only if a user started the
+    // guard by hand.
     _ = rustix::process::setsid();
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
         format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
@@ -97,9 +103,10 @@ fn take_socket() -> io::Result<std::os::fd::OwnedFd> {
     Ok(socket)
 }
 
-/// Makes sure that the children die with the node, even if the guard is not running at that moment. The kernel sends
-/// SIGCONT to the guard when the node dies, in case the guard is stopped. The returned pidfd of the node becomes
-/// readable then, so the reapers kill the children even if the guard hangs in another way.
+/// Makes sure that the children die with the node, even if the guard is stopped or hangs at that moment.
+///
+/// This asks the kernel to send SIGCONT to the guard when the node dies, which wakes a stopped guard. It also returns a
+/// pidfd of the node. The reapers watch that pidfd, and kill their children themselves when the node dies.
 fn watch_node() -> Option<std::os::fd::OwnedFd> {
     _ = rustix::process::set_parent_process_death_signal(Some(Signal::CONT));
     rustix::process::pidfd_open(rustix::process::getppid()?, PidfdFlags::empty()).ok()

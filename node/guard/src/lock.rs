@@ -1,4 +1,5 @@
-//! The lock of a data folder. Node, guard, reapers and sentinel share it, so a free lock proves that all are gone.
+//! The lock of a data folder. The node, the guard, the reapers and the [sentinel](crate::sentinel) all hold the same
+//! lock. So a free lock proves that all of them are gone.
 #![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `GuardLock`")]
 
 use std::fs::{self, File, OpenOptions};
@@ -65,7 +66,8 @@ impl GuardLock {
     /// system.
     pub fn acquire_existing(data: &Path, wait: Duration) -> Result<Self, LockError> {
         match File::open(data.join(LOCK_FILE)).map(|file| Self::lock(file, data, wait)) {
-            // NFS locks only files that are open for writing.
+            // Fall back to opening the file for writing. It may be missing, or be on NFS, which locks only files that
+            // are open for writing.
             Err(_) | Ok(Err(LockError::Io { .. })) => Self::acquire(data, wait),
             Ok(locked) => locked,
         }
@@ -109,7 +111,7 @@ mod tests {
         let refused = GuardLock::acquire(data.path(), Duration::from_millis(20)).unwrap_err();
         assert!(refused.to_string().contains("is in use"), "{refused}");
         drop(copy);
-        // If another test forks now, its child holds a copy of the lock until the exec. So this waits.
+        // Allow a long wait. If another test forks now, its child holds a copy of the lock until the exec.
         GuardLock::acquire(data.path(), Duration::from_secs(20)).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! Marks the processes of children, so that a sweep finds them.
+//! Marks the processes of children, so that they can be found and killed if they outlive their guard. The *mark* is a
+//! random id that is stored in the node's data folder.
 //!
 //! Every process of a child carries the mark of the node's data folder twice:
 //!
@@ -17,7 +18,8 @@ pub const MARK_VARIABLE: &str = "PANDO_MARK";
 /// The file in the data folder that stores the mark.
 pub(super) const MARK_FILE: &str = "mark";
 
-/// The mark of a data folder. The first call creates a random one, and stores it in the folder.
+/// The *mark* of a data folder: a random id that all processes of the node's children carry, so that leftover ones can
+/// be found. The first call creates the id, and stores it in the folder.
 #[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn mark(data: &Path) -> io::Result<String> {
     let path = data.join(MARK_FILE);
@@ -33,15 +35,18 @@ pub fn mark(data: &Path) -> io::Result<String> {
     Ok(mark)
 }
 
-/// The value of `RLIMIT_LOCKS` that stands for a mark: its FNV-1a hash, moved far above any real limit.
-/// Later builds must find the processes of this one, so the function must never change.
+/// Converts a mark, the random id of a data folder, into the `RLIMIT_LOCKS` value that tags the processes of that node.
+/// The value is an FNV-1a hash, moved far above any real limit.
+///
+/// Later builds must find the processes that this build has tagged, so the function must never change.
 pub(crate) fn limit_of(mark: &[u8]) -> u64 {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     (mark.iter().fold(0xcbf2_9ce4_8422_2325, mix) >> 2) | (1 << 62)
 }
 
-/// Marks this process, and all processes that it will start, with a value of [`limit_of`].
+/// Tags this process and its future descendants by setting `RLIMIT_LOCKS` to `limit`, a value of [`limit_of`].
 pub(super) fn mark_this_process(limit: u64) {
-    // This fails only if an administrator has set a hard limit. The mark in the environment remains.
+    // This fails only if an administrator has set a hard limit. The process can then still be found by its variable
+    // `PANDO_MARK`.
     let _ = rustix::process::setrlimit(Resource::Locks, Rlimit { current: Some(limit), maximum: None });
 }

@@ -17,16 +17,17 @@ use serde::{Deserialize, Serialize};
 use super::clock::BootTime;
 use crate::cgroups::RunCgroup;
 
-/// The size of the largest message, in bytes. A command and its environment have at most 64 KiB, and the default buffer
-/// of a socket holds 208 KiB.
+/// The size of the largest message, in bytes. It leaves room for a command and its environment, which have at most 64
+/// KiB. It also fits into the default buffer of a socket, which holds 208 KiB.
 pub const MESSAGE_LIMIT: usize = 160 << 10;
 
-/// One process tree under a reaper: a run of a child, or one of its probes.
+/// Identifies one process tree under a reaper. That is either a run of a child, or a *probe*: a command that checks the
+/// readiness or liveness of that run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RunId {
     /// The run of the child.
     pub incarnation: Incarnation,
-    /// Zero for the child itself. Otherwise the number of its probe.
+    /// Zero for the child itself. A higher number identifies one execution of a health check command for this run.
     pub probe: u32,
 }
 
@@ -42,10 +43,11 @@ impl fmt::Display for RunId {
 /// A message from the node to its guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToGuard {
-    /// Tells the guard where to send obituaries. The node sends this as its first message, together with the descriptor
-    /// of the lock, and again if the voters change.
+    /// Tells the guard to which voters it must report the node's death. The node sends this as its first message,
+    /// together with the descriptor of the data folder's lock. It sends it again if the voters change.
     Configure(Configuration),
-    /// Lets the session run until `kill_at`. This has no effect on a session that is over.
+    /// Renews the lease of a session, so that its runs may continue until `kill_at`. This has no effect on a session
+    /// that is over.
     Renew {
         /// The session.
         session: SessionId,
@@ -76,13 +78,16 @@ pub enum ToGuard {
         /// The signal.
         signal: Signal,
     },
-    /// Ends a session before its kill time. The guard kills the session's runs, except for those that survive a
-    /// disconnect, and starts no new ones. A later obituary names the session only if surviving runs existed.
+    /// Ends a session before its lease runs out. The guard kills the session's runs, except for those that survive a
+    /// disconnect, and starts no new ones.
+    ///
+    /// If the node dies later, the guard's report to the cluster names this session only if such surviving runs
+    /// existed.
     EndSession {
         /// The session.
         session: SessionId,
     },
-    /// Kills all runs and ends the guard, without an obituary.
+    /// Kills all runs and ends the guard. This is a clean shutdown, so the guard reports no death to the cluster.
     Leave,
     /// A ping. The guard answers at once, after it has handled all earlier messages.
     Call {
@@ -96,17 +101,18 @@ pub enum ToGuard {
         /// The time from now until SIGKILL.
         time: Duration,
     },
-    /// Sets the lease length and the beat interval of the node. The guard refuses runs with a [`StopLimit`] until it
-    /// has received this message.
+    /// Tells the guard the length of a lease and the time between two renewals. The guard needs both to compute when a
+    /// [`StopLimit`] expires, so it refuses runs with such a limit until it has received this message.
     Pace {
         /// The length of a lease.
         lease: Duration,
         /// The time between two renewals.
         beat: Duration,
     },
-    /// Replaces the [`StopLimit`] of a run, and counts it from the last renewal of this session. The log must already
-    /// assign the run to that session. This has no effect if the session is over, or if the run has reached its old
-    /// limit.
+    /// Replaces the [`StopLimit`] of a run, which is the time that it may continue without a lease renewal. The new
+    /// limit counts from the last renewal of `session`. The Raft log must already assign the run to that session.
+    ///
+    /// This has no effect if the session is over, or if the old limit has already expired.
     Limit {
         /// The run.
         run: RunId,
@@ -124,10 +130,10 @@ pub enum Outlives {
     Never,
     /// The run continues until it is stopped, or until the node ends.
     Always,
-    /// The run continues as with [`Self::Always`]. It may also start without a session, because its spec allows two
-    /// copies of the child.
+    /// The run continues as with [`Self::Always`]. It may also start without a valid session, because its spec
+    /// (`on_disconnect = "continue"`) allows two copies of the child to run at once.
     AndRestarts,
-    /// The run continues until it reaches this limit.
+    /// The run continues until its lease has not been renewed for the time given here (`stop_after`).
     Until(StopLimit),
 }
 
@@ -158,16 +164,16 @@ impl Outlives {
     }
 }
 
-/// The settings that the guard needs to send obituaries.
+/// The settings that the guard needs to report the death of its node to a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     /// The name of the node.
     pub node: NodeName,
     /// The folder with the node's certificate and key, as bytes of a path.
     pub identity: Vec<u8>,
-    /// The voters, which the guard tries in this order, round after round.
+    /// The voters to which the guard can report. It tries them in this order, and then begins again with the first.
     pub voters: Vec<VoterAddress>,
-    /// How long the guard tries to send an obituary. The default is [`super::OBITUARY_LIMIT`].
+    /// How long the guard tries to report the death of its node. The default is [`super::OBITUARY_LIMIT`].
     pub obituary_limit: Duration,
 }
 
@@ -185,7 +191,8 @@ pub struct VoterAddress {
 /// The order to start a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartOrder {
-    /// The run. The same run may start again only with [`Outlives::AndRestarts`], and only after it has ended.
+    /// The id of the run. An id may be started a second time only with [`Outlives::AndRestarts`], and only after its
+    /// previous processes have ended.
     pub run: RunId,
     /// The session that the run belongs to.
     pub session: SessionId,
@@ -204,7 +211,8 @@ pub struct StartOrder {
     pub confinement: Box<Confinement>,
 }
 
-/// The settings of a start for which the reaper has to read or create something. Paths are stored as bytes.
+/// The user, resource limits, secrets and folders of a run. The reaper sets them up before it starts the program. Paths
+/// are stored as bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confinement {
     /// The user and the group.
@@ -220,9 +228,9 @@ pub struct Confinement {
     pub inherited: Vec<String>,
     /// Whether the command is `pando-node container`.
     pub is_container: bool,
-    /// The resource limits. A probe has none.
+    /// The resource limits. A health check command has none.
     pub limits: ResourceLimits,
-    /// The cgroup to create. A probe has none.
+    /// The cgroup to create. A health check command has none.
     pub cgroup: Option<RunCgroup>,
     /// The folder that holds the folders of all children. It lies in the data folder.
     pub work: Vec<u8>,
@@ -237,7 +245,8 @@ pub struct Confinement {
 pub enum FromGuard {
     /// The guard is up and has its configuration.
     Configured,
-    /// The guard has accepted a renewal, and now uses this kill time.
+    /// The guard has accepted a lease renewal. It will kill the session's runs at `kill_at`, unless another renewal
+    /// comes.
     Renewed {
         /// The session.
         session: SessionId,
@@ -258,7 +267,8 @@ pub enum FromGuard {
         /// The run.
         run: RunId,
     },
-    /// A signal ended the main process, and other processes remain. They run until the node stops or kills the run.
+    /// A signal ended the main process, and other processes of the run remain. Those keep running until the node stops
+    /// or kills the run.
     MainEnded {
         /// The run.
         run: RunId,
@@ -270,7 +280,7 @@ pub enum FromGuard {
         /// How the run ended.
         ending: RunEnding,
     },
-    /// The kill time of the session has come. The guard kills the session's runs, except for those that survive a
+    /// The session's lease was not renewed in time. The guard kills the session's runs, except for those that survive a
     /// disconnect, and starts no new ones.
     Fenced {
         /// The session.
@@ -286,7 +296,8 @@ pub enum FromGuard {
         /// The number of the ping.
         number: u64,
     },
-    /// The run has reached its [`StopLimit`], and the guard stops it. A later renewal does not cancel the stop.
+    /// The lease was not renewed within the run's [`StopLimit`], so the guard stops the run. A later renewal does not
+    /// cancel the stop.
     Overdue {
         /// The run.
         run: RunId,

@@ -12,15 +12,16 @@ use pando_protocol::session::{Obituary, ObituaryReply};
 
 use super::messages::{Configuration, VoterAddress};
 
-/// The guard tries at least this long to report the death of its node, and longer if elections may take longer. If the
-/// report fails, the cluster waits for the lease to end, as it does for a lost machine.
+/// The shortest time for which the guard keeps trying to report the death of its node. A node with slow elections
+/// configures a longer time. If the report fails, the cluster waits for the lease to end, as for a lost machine.
 pub const OBITUARY_LIMIT: Duration = Duration::from_secs(2);
-/// The longest time for which a guard tries to send an obituary, however long elections take. The launcher relies on
-/// this limit.
+/// The longest time for which a guard tries to report the death of its node, however long elections take. The node's
+/// parent process, `pando-node launch`, waits this long for the report before it kills the guard.
 pub const LONGEST_OBITUARY: Duration = Duration::from_secs(30);
-/// The time limit for one voter, so that a silent voter leaves time for the others.
+/// How long the guard waits for the answer of one voter, so that a silent voter leaves time to try the others.
 const VOTER_LIMIT: Duration = Duration::from_millis(500);
-/// The pause after a round in which no voter accepted the obituary. An election may be in progress.
+/// The pause before the guard tries all voters again, if none has accepted its report of the node's death. An election
+/// may be in progress.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// One attempt to send an obituary.
@@ -36,13 +37,13 @@ pub struct ObituaryContext<'a> {
     pub limit: Duration,
 }
 
-/// Sends one obituary to one voter, and blocks until it answers. The program supplies this, because the guard has no
-/// network code.
+/// Sends an obituary, the report that a node and its children are dead, to one voter, and blocks until it answers. The
+/// `pando-node` program supplies this function, because the guard has no network code.
 pub type SendObituary<'a> = dyn FnMut(&ObituaryContext<'_>) -> io::Result<ObituaryReply> + 'a;
 
-/// Reports that all runs of `session` are gone, with `how` as the reason. It tries the voters in turn until one records
-/// or refuses the obituary, and returns that answer. If no voter does so within the configured limit, the error
-/// describes the last failure.
+/// Reports to the cluster that all runs of `session` are gone, with `how` as the reason. It tries the voters in turn
+/// until one records or refuses the report, and returns that answer. If no voter does so within
+/// [`Configuration::obituary_limit`], the error describes the last failure.
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
 pub fn deliver(
     configuration: &Configuration,

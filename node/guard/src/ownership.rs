@@ -39,8 +39,8 @@ pub fn open_own_folder(work: &Path, own: &str) -> io::Result<OwnedFd> {
 /// readable.
 pub fn hide_private_data(data: &Path) -> io::Result<()> {
     let closed = closed_bits(fs::metadata(data)?.mode());
-    // Create the folder for logs now, because the first line of output would create it with the default mode. Errors
-    // are ignored, because a full disk must not keep the node from starting.
+    // Create `logs` now, so that the loop below restricts it. Otherwise a child's first output would create it later,
+    // readable by all. Errors are ignored, because a full disk must not keep the node from starting.
     _ = fs::create_dir(data.join("logs"));
     for path in ["log", "snapshot", "files", "logs"].map(|name| data.join(name)) {
         match fs::metadata(&path).map(|found| found.mode()) {
@@ -60,9 +60,11 @@ pub fn hide_private_data(data: &Path) -> io::Result<()> {
     }
 }
 
-/// The permission bits to remove from the files in a data folder with this mode. If the administrator has made the
-/// folder readable for the group but not for others, for example for the logs, the group keeps its access. The default
-/// mode 755 does not count as such a choice.
+/// The permission bits to remove from the files in a data folder, given the `mode` of that folder. Usually these are
+/// all bits for the group and for others.
+///
+/// If the folder is readable for the group but not for others, as with 750, the group keeps its access. An
+/// administrator has then chosen that mode on purpose, for example to let the group read the logs.
 fn closed_bits(mode: u32) -> u32 {
     if mode & 0o044 == 0o040 { 0o007 } else { 0o077 }
 }
@@ -73,7 +75,8 @@ pub fn hide_all_but(work: &Path) -> io::Result<()> {
     let Some(data) = work.parent() else { return Ok(()) };
     let mode = fs::metadata(data)?.mode();
     let closed = closed_bits(mode);
-    // Create the folder for logs now, because the first line of output would create it with the default mode.
+    // Create `logs` now, so that the loop below restricts it. Otherwise a child's first output would create it later,
+    // readable by all.
     fs::create_dir_all(data.join("logs"))?;
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
@@ -133,6 +136,6 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// The permission bits that let other users traverse a folder without listing it.
 const TRAVERSE: u32 = 0o011;
-/// The depth down to which owners are changed. Each level takes descriptors and stack, so deeper files keep their
-/// owner.
+/// The number of folder levels in which the owner of files is changed. Deeper files keep their owner, because each
+/// level of the recursion takes descriptors and stack.
 const MAX_DEPTH: u32 = 64;

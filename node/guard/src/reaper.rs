@@ -6,9 +6,11 @@
 //!                        └── helper that called setsid
 //! ```
 //!
-//! The reaper keeps the timer of a stop, so SIGKILL follows even if node and guard hang. If the socket closes, the
-//! guard is dead, and the reaper kills the tree. The reaper does the same if the node dies, because the guard may hang.
-//! The reaper is suspended until the exec of the program, so the guard keeps the timer of a stop until then.
+//! During a stop, the reaper times the grace period itself, so SIGKILL follows even if node and guard hang. Until the
+//! program's exec, the reaper is suspended, and the guard times the grace period instead.
+//!
+//! If the socket closes, the guard is dead, and the reaper kills the tree. The reaper does the same if the node dies,
+//! because the guard may hang.
 //!
 //! If the main process exits or crashes, the reaper kills the other processes at once. If the main process was asked to
 //! stop, the others get the grace period too, because the main process may be just a shell that started them.
@@ -29,17 +31,19 @@ use super::socket::{self, Parcel};
 use super::{sys, tree};
 use crate::cgroups::RunCgroup;
 
-/// The buffer for one order. Orders have only a few bytes.
+/// The size of the buffer for one message from the guard. Those messages have only a few bytes.
 const ORDER_BUFFER: usize = 256;
-/// How often the reaper checks for new orphans during a grace period. The kernel does not announce them.
+/// How often the reaper looks for newly inherited processes during a grace period, to send them the stop signal. It
+/// must poll, because the kernel does not announce them.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The time that processes get after the main process has ended, if the grace period is infinite.
+/// During a stop with an unlimited grace period, the time that a run's other processes get after its main process has
+/// ended.
 const LONGEST_AFTER_MAIN: Duration = Duration::from_secs(30);
-/// How long the other processes of an attached task may outlive its main process. One of them, such as `tee`, may still
-/// hold output that a client waits for.
+/// How long the other processes of a run may outlive its main process if a client is attached to the run's output. One
+/// of them, such as `tee`, may still hold output that the client waits for.
 const LAST_OUTPUT: Duration = Duration::from_secs(5);
-/// For how long a SIGTERM to the reaper counts as a sign that the service manager is stopping the node. A node stops
-/// within this time.
+/// A service manager that stops the node may send SIGTERM to all its processes, including the reaper. For this long
+/// after such a signal, the reaper attributes the end of its run to that shutdown. A node stops within this time.
 const SERVICE_STOP: Duration = Duration::from_secs(45);
 
 /// The order and the descriptors that the guard gives to a reaper.
@@ -65,8 +69,8 @@ pub struct ReaperSetup<'a> {
 
 /// Acts as the reaper of a run, and then exits. Call this only in a process that has just been forked.
 pub fn run(setup: &ReaperSetup<'_>) -> ! {
-    // A panic must not unwind into the guard's stack frames, which this process has inherited. After a panic, the guard
-    // inherits the remaining processes and kills them.
+    // Catch any panic, because it would unwind into the guard's stack frames, which this forked process has inherited.
+    // The reaper exits instead, and the guard then inherits the run's processes and kills them.
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reap(setup)));
     sys::exit_now(if ran.is_ok() { 0 } else { 70 })
 }
@@ -76,11 +80,11 @@ fn reap(setup: &ReaperSetup<'_>) {
     let mut keep = vec![setup.socket, setup.lock, setup.null];
     keep.extend(setup.output.iter().chain(setup.node));
     sys::close_descriptors_except(&keep);
-    // The reaper must not keep the node's standard error open, because its reader must see end-of-file when the node is
-    // gone.
+    // Close the standard error that was inherited from the node. A program that reads the node's output must see
+    // end-of-file when the node is gone.
     let _ = rustix::stdio::dup2_stderr(setup.null);
-    // Standard output is the sentinel's pipe. That pipe must close when the guard dies, even if this process hangs on a
-    // disk.
+    // Close the inherited standard output. It is the pipe by whose closing the sentinel, a cleanup process, learns that
+    // the guard has died. If this reaper kept a copy and hung on a disk, the pipe would stay open.
     let _ = rustix::stdio::dup2_stdout(setup.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
     let Confinement { cgroup, limits, .. } = setup.order.confinement.as_ref();
@@ -108,8 +112,8 @@ struct Reaper<'a> {
     /// known.
     failure: Option<OwnedFd>,
     main: Pid,
-    /// A pidfd of the main process, for the guard. It was opened before any wait, so it cannot refer to another
-    /// process.
+    /// A pidfd of the main process, which is sent to the guard. It was opened before that process could be reaped, so
+    /// it cannot refer to another process with the same id.
     pinned: Option<OwnedFd>,
     began: Instant,
     status: Option<(WaitStatus, Duration)>,
@@ -183,7 +187,8 @@ impl<'a> Reaper<'a> {
         let main_ended = self.status.is_some();
         let killed = self.killed;
         if any_left && !killed && self.begin_grace() {
-            // A background job of a shell ignores SIGINT and SIGQUIT. It must not delay a stop forever.
+            // Set a time for SIGKILL even if the grace period is unlimited. A shell's background job ignores SIGINT and
+            // SIGQUIT, so it could otherwise delay the stop forever.
             if self.stop_signal.is_some() {
                 self.kill_at.get_or_insert(Instant::now() + LONGEST_AFTER_MAIN);
             }
@@ -222,16 +227,17 @@ impl<'a> Reaper<'a> {
         any_left
     }
 
-    /// Returns whether the processes that outlive the main process get a grace period. If no stop was ordered yet, it
-    /// notifies the node, which then orders one.
+    /// Decides whether the processes that outlive the main process get a grace period. They do during a stop. They also
+    /// do if the main process died of SIGTERM or of an operator's signal, or if the node's service is being stopped. In
+    /// those cases this notifies the node, which then orders a stop.
     fn begin_grace(&self) -> bool {
         if self.stop_signal.is_some() {
             return true;
         }
         let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
         match self.operator_signal.filter(died_of) {
-            // The main process may be a shell that died of a signal meant for its program, so forward the signal.
-            // SIGTERM is not forwarded, because the stop signal follows anyway.
+            // An operator's signal has killed the main process. That may be a shell whose subprocess was the real
+            // target, so forward the signal. SIGTERM is not forwarded, because the stop signal follows anyway.
             Some(signal) if signal != Signal::TERM => self.send_signal(signal),
             _ if died_of(&Signal::TERM) || self.service_stops() => {}
             _ => return false,
@@ -266,12 +272,13 @@ impl<'a> Reaper<'a> {
         let left = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
         let left = left.into_iter().chain(self.status.map(|_| ORPHAN_INTERVAL)).min();
         let left = left.and_then(|left| Timespec::try_from(left).ok());
-        // An interrupted call only causes one more round.
+        // Errors are ignored. If `poll` is interrupted, the reaper's loop just runs once more.
         let _ = poll(&mut watched, left.as_ref());
         watched.get(node).is_some_and(|node| !node.revents().is_empty())
     }
 
-    /// Checks the result of the exec. The pipe closes if the program runs, and carries the reason if it does not.
+    /// Reads the result of the exec from the `failure` pipe. The pipe closes without data if the program runs, and
+    /// carries the reason if the start has failed.
     fn check_exec_result(&mut self) {
         let Some(failure) = &self.failure else { return };
         let mut report = [0; 1_024];
@@ -307,7 +314,8 @@ impl<'a> Reaper<'a> {
             ToReaper::Kill => self.killed = true,
             ToReaper::Extend(time) => self.kill_at = self.kill_at.map(|at| at.max(Instant::now() + time)),
             ToReaper::Stop { signal, grace } => {
-                // A grace period that overflows the clock counts as unlimited.
+                // Once the main process has ended, an unlimited grace period becomes `LONGEST_AFTER_MAIN`. A grace
+                // period that overflows the clock sets no time for SIGKILL.
                 let grace = grace.or(self.status.map(|_| LONGEST_AFTER_MAIN));
                 let kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
                 self.kill_at = self.kill_at.into_iter().chain(kill_at).min();
@@ -344,8 +352,8 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// The group of the main process, or the groups of the orphans if it has ended. Each group contains a child that
-    /// the reaper has not waited for, so its id cannot have been reused.
+    /// The process groups to signal: that of the main process, or those of the remaining children if it has ended. Each
+    /// group contains a child that is not reaped yet, so no unrelated group can have taken its id.
     fn groups(&self) -> HashSet<Pid> {
         if self.status.is_none() {
             return HashSet::from([self.main]);

@@ -2,9 +2,9 @@
 
 use std::io;
 
-/// Explains why a file operation failed, and what to do about it. The caller's message must name the file or folder
-/// first. The text begins in lower case and has no full stop, so that the caller can append "then start the node
-/// again".
+/// Explains why a file operation failed, and what to do about it. The text is meant for an error message that has
+/// already named the file or folder. It begins in lower case and has no full stop, so that words such as "then start
+/// the node again" can follow.
 pub fn remedy(refused: &io::Error) -> &'static str {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match refused.kind() {

@@ -5,11 +5,13 @@
 //! session may start runs, and only before its kill time. A session that is over never becomes valid again. A run has
 //! ended when all processes of its tree are gone.
 //!
-//! A *surviving* run has an `on_disconnect` other than `"stop"`, so the fence does not kill it. It ends by itself, by
-//! an order for that run, or with the node, and its probes may still start. With `stop_after` it also has a *limit*.
-//! The guard then stops the run that long after the last renewal of the session to which the log assigns it.
+//! A *surviving* run has an `on_disconnect` other than `"stop"`, so the fence does not kill it, and its health check
+//! commands (*probes*) may still start. It ends by itself, by an order for that run, or with the node.
 //!
-//! A step visits only the runs that it changes.
+//! With `stop_after`, a surviving run also has a *limit*: the time that it may continue without a lease renewal. That
+//! time counts from the last renewal of the session to which the Raft log assigns the run.
+//!
+//! A call of `step` visits only the runs that it changes, so it stays fast with many runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -24,16 +26,20 @@ use super::messages::{
     EndedHow, FromGuard, FromReaper, Outlives, RunEnding, RunId, StartOrder, StopLimit, ToGuard, ToReaper,
 };
 
-/// The time that a reaper has to kill its tree. After that the guard kills the reaper. The main process dies with it,
-/// and the guard inherits and kills the other processes. A stopped or starved reaper therefore cannot delay a fence.
+/// The time that a reaper has to kill its process tree. After that the guard kills the reaper. The main process dies
+/// with it, and the guard inherits and kills the other processes. So a stopped or starved reaper cannot keep a child
+/// alive beyond its lease.
 pub const REAPER_KILL_TIMEOUT: Duration = Duration::from_millis(40);
 
-/// An obituary names at most this many of the sessions that ended while surviving runs existed, newest first. Each new
-/// session tells the cluster which runs it adopts, so an older session matters only if all those reports were lost. In
-/// that case the next node process proves that the session is over.
+/// The most ended sessions that the guard remembers for its report of the node's death. It remembers a session if runs
+/// outlived it, because the cluster may still assign those runs to that session.
+///
+/// Forgetting the oldest is safe. Each new session tells the cluster which runs it takes over, so an old session
+/// matters only if all those messages were lost. Even then, the next node process proves that the session is over.
 const SESSIONS_NAMED: usize = 16;
 
-/// The shortest [`StopLimit`], in beats. A shorter limit would stop a run between two regular renewals.
+/// The shortest [`StopLimit`], as a multiple of the time between two lease renewals. With a shorter limit, a run would
+/// be stopped although its lease is renewed regularly.
 const SHORTEST_LIMIT: u32 = 2;
 
 /// An event that the guard reacts to.
@@ -70,14 +76,15 @@ pub enum GuardAction {
     KillReaper(RunId),
     /// Kill all processes that have lost their reaper, and report [`GuardInput::OrphansGone`] when they are gone.
     EndOrphans,
-    /// All runs are gone. Send an obituary for each of these sessions, and exit.
+    /// All runs are gone. Report the node's death to the cluster for each of these sessions, and exit.
     End(Vec<SessionId>),
 }
 
 /// The state of the guard.
 #[derive(Debug, Default)]
 pub struct GuardRules {
-    /// The newest session that the node has renewed, and whether an obituary must name it.
+    /// The newest session that the node has renewed, and whether to report it to the cluster if the node dies. The flag
+    /// becomes false if the node ends that session itself.
     newest: Option<(SessionId, bool)>,
     /// The sessions that are valid or still have runs.
     sessions: BTreeMap<SessionId, GuardedSession>,
@@ -88,8 +95,8 @@ pub struct GuardRules {
     lost: BTreeSet<RunId>,
     /// The number of runs that survive a disconnect.
     surviving_runs: usize,
-    /// The sessions that ended while surviving runs existed. The cluster may still assign a surviving run to any of
-    /// them, so an obituary names them too.
+    /// The sessions that ended while runs that survive a disconnect existed. The cluster may still assign such a run to
+    /// any of these sessions, so the report of the node's death names them too.
     sessions_with_survivors: BTreeSet<SessionId>,
     /// The length of a lease, and the shortest allowed [`StopLimit`].
     lease_and_min_limit: Option<(Duration, Duration)>,
@@ -101,21 +108,24 @@ pub struct GuardRules {
 struct GuardedSession {
     kill_at: BootTime,
     over: bool,
-    /// Whether the node has been sent [`FromGuard::Gone`]. The session stays in the map while the limit of any run
-    /// counts from its last renewal.
+    /// Whether the node has been sent [`FromGuard::Gone`]. Even then the session stays in `sessions` while the
+    /// `stop_after` time of any run counts from its last renewal.
     is_gone: bool,
     /// The runs that are killed when the session is over.
     runs: BTreeSet<RunId>,
-    /// The runs whose limit counts from the last renewal of this session, shortest limit first.
+    /// The runs whose `stop_after` time counts from the last renewal of this session, each with that time, shortest
+    /// first.
     limited: BTreeSet<(Duration, RunId)>,
 }
 
 #[derive(Debug)]
 struct GuardedRun {
-    /// The session under which the run started. For a run with a limit, it is the session from which the limit counts.
+    /// The session under which the run started. If the run has `stop_after`, that time counts from the last renewal of
+    /// this session, and a later session replaces this one when it takes the run over.
     session: SessionId,
     survives_disconnect: bool,
-    /// The `stop_after` limit of the run. It becomes `None` when the run reaches it.
+    /// How long the run may continue without a lease renewal (`stop_after`), and how it is stopped then. This becomes
+    /// `None` when that time has expired.
     limit: Option<StopLimit>,
     reaper: ReaperState,
     /// Whether the program has been executed.
@@ -125,13 +135,13 @@ struct GuardedRun {
     /// The end of the grace period of a stop that arrived before the program was executed. The guard keeps this timer,
     /// because the reaper reads no orders until the exec, and the exec may hang.
     kill_at: Option<BootTime>,
-    /// The end of the grace period that follows the `stop_after` limit. No order postpones it, because the cluster
-    /// relies on it.
+    /// The time of SIGKILL for a run whose `stop_after` time has expired. No order postpones it, because the cluster
+    /// assumes that the run is dead after this time, and may start a replacement.
     limit_kill_at: Option<BootTime>,
 }
 
 impl GuardedSession {
-    /// The run that reaches its limit first, and when it does.
+    /// The run of this session whose `stop_after` time expires first, and the moment at which it expires.
     fn next_limit(&self, lease: Duration) -> Option<(BootTime, RunId)> {
         let (after, run) = self.limited.first()?;
         Some((self.kill_at.plus(FENCE_MARGIN + *after).minus(lease), *run))
@@ -172,7 +182,8 @@ impl GuardRules {
     /// Handles an event. The caller must carry out the returned actions in order.
     pub fn step(&mut self, now: BootTime, event: GuardInput) -> Vec<GuardAction> {
         let before = cfg!(debug_assertions).then(|| self.lease_snapshot());
-        // Deadlines come before the event, so that a late renewal cannot revive a session whose kill time has passed.
+        // Enforce expired leases before handling the event, so that a late renewal cannot revive a session whose runs
+        // are already due to be killed.
         self.fence(now);
         self.enforce_limits(now);
         match event {
@@ -202,7 +213,7 @@ impl GuardRules {
         mem::take(&mut self.actions)
     }
 
-    /// The time at which the caller must send [`GuardInput::Tick`], if no other event comes first.
+    /// The next time at which [`Self::step`] must be called with [`GuardInput::Tick`], if no other event comes first.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.kill_at);
         let runs = self.deadlines.first().copied().into_iter().chain(self.next_limit());
@@ -312,8 +323,8 @@ impl GuardRules {
         self.sessions.values().filter_map(|session| session.next_limit(lease)).min()
     }
 
-    /// Stops the runs that have reached their limit. The grace period counts from the limit, even if the guard wakes up
-    /// late.
+    /// Stops the runs whose lease was not renewed within their `stop_after` time. The grace period counts from the
+    /// moment at which that time expired, even if the guard wakes up late.
     fn enforce_limits(&mut self, now: BootTime) {
         while let Some((at, run)) = self.next_limit().filter(|(at, _)| *at <= now)
             && let Some(StopLimit { signal, grace, .. }) = self.take_limit(run)
@@ -343,7 +354,8 @@ impl GuardRules {
 
     fn started(&mut self, run: RunId, pid: u32) {
         self.change(run, |known| (known.started, known.kill_at) = (true, None));
-        // Only the driver knows the process id of the reaper, so it fills that in.
+        // This state machine does not know the reaper's process id. The guard's main loop replaces the 0 before
+        // sending.
         self.notify_node(FromGuard::Started { run, pid, reaper: 0 });
     }
 
@@ -358,7 +370,7 @@ impl GuardRules {
     fn enforce_deadlines(&mut self, now: BootTime) {
         while let Some((_, run)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
             if self.works(run) {
-                // The probes of the child are killed too. They would outlive it if the node hangs.
+                // Kill the run's health check commands too. Usually the node ends them, but it may hang.
                 let last = if run.probe == 0 { RunId { probe: u32::MAX, ..run } } else { run };
                 self.kill_all(now, self.runs.range(run..=last).map(|(id, _)| *id).collect());
             } else {
@@ -393,7 +405,8 @@ impl GuardRules {
 
     /// Kills the runs of a session that is over, except for those that survive a disconnect.
     fn kill_session_runs(&mut self, now: BootTime, session: SessionId) {
-        // A surviving run of any earlier session counts here, because this session may have adopted it.
+        // If any run survives a disconnect, remember this session for the report of the node's death. Even a run of an
+        // earlier session counts, because this session may have taken it over.
         if self.surviving_runs > 0 {
             self.sessions_with_survivors.insert(session);
             if self.sessions_with_survivors.len() > SESSIONS_NAMED {
@@ -425,8 +438,8 @@ impl GuardRules {
     }
 
     fn end_all(&mut self, now: BootTime, end: GuardEnd) {
-        // Only the first reason counts. So a node that has shut down cleanly is not reported dead when its socket
-        // closes.
+        // Keep the first reason for ending. The socket also closes after a clean shutdown, and that must not be
+        // reported as the death of the node.
         self.end.get_or_insert(end);
         for session in self.sessions.values_mut() {
             session.over = true;
@@ -459,7 +472,8 @@ impl GuardRules {
         }
         self.lost.remove(&run);
         self.surviving_runs -= usize::from(known.survives_disconnect);
-        // The guard's own SIGKILL may end the main process before the reaper has read the order to kill it.
+        // The guard sends SIGKILL to the main process directly, which may happen before the reaper has read the kill
+        // order. The reaper then does not know that Pando killed the run, so correct its report.
         ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
         self.notify_node(FromGuard::Ended { run, ending });
     }
@@ -508,7 +522,7 @@ impl GuardRules {
         let named = self.sessions_with_survivors.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
         self.end = Some(GuardEnd::Done);
-        // The newest session comes first, because the cluster most likely assigns the runs to it.
+        // Report the newest session first, because the cluster most likely assigns the runs to that one.
         self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
     }
 
@@ -524,7 +538,7 @@ impl GuardRules {
         }
     }
 
-    /// Checks that a step has neither revived a session nor shortened a lease.
+    /// Asserts that handling an event has neither revived an ended session nor shortened a lease.
     fn assert_leases_advance(&self, before: &LeaseSnapshot) {
         for (id, session) in self.sessions.iter().filter(|(_, session)| !session.over) {
             let earlier = before.kill_times.get(id);
@@ -539,7 +553,8 @@ impl GuardRules {
         }
     }
 
-    /// Checks the children that a step has started. Probes, and children that may run twice, need no lease.
+    /// Asserts that each run that is about to be forked has a valid lease. Health check commands need none, and neither
+    /// do children whose spec allows two copies at once.
     fn assert_starts_are_allowed(&self, now: BootTime) {
         for action in &self.actions {
             if let GuardAction::Fork(StartOrder { run, session, outlives, .. }) = action
@@ -557,7 +572,7 @@ impl GuardRules {
     }
 }
 
-/// The sessions before a step, which the assertions compare with those after it.
+/// The sessions before an event is handled. Debug assertions compare them with the sessions afterwards.
 struct LeaseSnapshot {
     newest: Option<SessionId>,
     /// The kill time of each session that is not over.

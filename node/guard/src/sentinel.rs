@@ -4,9 +4,11 @@
 //! reads from a pipe that the guard keeps open. If it reads a line, no process is left, and it exits. If the pipe
 //! closes without a line, the sentinel runs `pando-node sweep`.
 //!
-//! A killed process keeps its descriptors for as long as one of its threads hangs on a disk. So only the guard, which
-//! uses no disk, holds the pipe. For the same reason the sentinel does not wait for the lock of the data folder. It
-//! shares that lock, so the next node process cannot start children during the sweep.
+//! Only the guard, which uses no disk, holds the pipe open. A killed process keeps its descriptors while one of its
+//! threads hangs on a disk, so any other holder could keep the pipe from closing.
+//!
+//! Such a process would also keep the lock of the data folder, so the sentinel does not wait for that lock. It holds a
+//! copy of the lock from its start, which keeps the next node process from starting children during the cleanup.
 
 use std::io::{self, PipeReader};
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,17 +27,20 @@ use super::{GuardLock, LockError, mark, sweep, write_stderr};
 /// The shell script of the sentinel. The paths come from the environment, so that a search for Pando's name in command
 /// lines does not find the shell.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM; read -r line || exec "$PROGRAM" sweep "$DATA""#;
-/// The variable that passes the mark to the sentinel. If it is set, the sweep also knows that it already holds the
-/// lock, as its standard output.
+/// The variable that tells the sentinel's `pando-node sweep` the mark, which is the id that the processes to kill
+/// carry. If it is set, that command does not take the data folder's lock, because it has inherited the lock as its
+/// standard output.
 const SENTINEL_MARK: &str = "SENTINEL_MARK";
-/// How long a sweep that was started by hand waits for the lock. A dying process may hold it for a moment.
+/// How long `pando-node sweep` waits for the lock of the data folder if a user has started it by hand. A dying process
+/// may hold the lock for a moment.
 const LOCK_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before a killed sentinel is replaced.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
-/// How long the node waits for a dismissed sentinel to exit.
+/// How long the node waits for the sentinel process to exit, after the guard has ended or after a SIGKILL.
 const EXIT_LIMIT: Duration = Duration::from_secs(1);
 
-/// The node's handle to its sentinel. The sentinel keeps running if the handle is dropped.
+/// The node's handle to its sentinel, a shell that kills leftover processes if the guard dies. The sentinel keeps
+/// running if the handle is dropped.
 #[derive(Debug)]
 pub struct Sentinel {
     task: JoinHandle<()>,
@@ -43,7 +48,8 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    /// Starts the sentinel of a data folder. The guard must have the only writing end of `pipe` as its standard output.
+    /// Starts the sentinel, a shell that kills the leftover processes of this data folder if `pipe` closes
+    /// unexpectedly. The guard must have the only writing end of `pipe`, as its standard output.
     pub fn start(program: &Path, data: &Path, mark: &str, pipe: PipeReader, lock: OwnedFd, runtime: &Handle) -> Self {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "sentinel"]).env_clear().env("PROGRAM", program).env("DATA", data);
@@ -69,7 +75,8 @@ impl Sentinel {
         }
     }
 
-    /// Kills the sentinel, which closes its copy of the lock. The caller must then do the sweep itself.
+    /// Kills the sentinel, which closes its copy of the data folder's lock. The node must then kill any leftover
+    /// processes itself.
     pub async fn kill(self) {
         self.kill.cancel();
         _ = tokio::time::timeout(EXIT_LIMIT, self.task).await;
@@ -88,14 +95,14 @@ async fn keep_running(mut shell: Command, kill: CancellationToken) -> io::Result
     Ok(())
 }
 
-/// Tells the sentinel that no process of a child is left.
+/// Tells the sentinel that no process of a child is left, so that it exits without a cleanup.
 pub(super) fn dismiss(pipe: impl AsFd) {
     // This fails only if the sentinel is gone already.
     let _ = rustix::io::write(pipe, b"\n");
 }
 
-/// Runs `pando-node sweep DATA`. If a user starts it by hand, it kills nothing while a node or guard uses the data
-/// folder.
+/// Runs `pando-node sweep DATA`, which kills the leftover processes of a dead node's children. If a user starts it by
+/// hand, it kills nothing while a node or guard uses the data folder.
 pub fn main(data: &Path) -> ExitCode {
     let (text, code) = match sweep_folder(data) {
         Ok(0) => return ExitCode::SUCCESS,
@@ -113,7 +120,7 @@ fn sweep_folder(data: &Path) -> anyhow::Result<usize> {
     }
     anyhow::ensure!(data.join(MARK_FILE).exists(), "{data:?} is not the data folder of a node");
     let _lock = match GuardLock::acquire_existing(data, LOCK_LIMIT) {
-        // The next node process has taken the lock first, and does the sweep itself.
+        // A node already holds the lock of the data folder. It kills leftover processes itself when it starts.
         Err(LockError::Held { .. }) => return Ok(0),
         lock => lock?,
     };

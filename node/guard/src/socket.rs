@@ -46,8 +46,8 @@ pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((one, other))
 }
 
-/// Sends a parcel. Fails with [`io::ErrorKind::WouldBlock`] if the other side must read first, and the caller may then
-/// try again. Any other error means that the other side is gone.
+/// Sends a message with its descriptors. Fails with [`io::ErrorKind::WouldBlock`] if the socket is full, in which case
+/// the send can be tried again later. Any other error means that the other side is gone.
 pub fn send(socket: impl AsFd, parcel: &Parcel) -> io::Result<()> {
     let descriptors: Vec<BorrowedFd<'_>> = parcel.descriptors.iter().map(AsFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
@@ -78,7 +78,8 @@ pub fn receive<T: DeserializeOwned>(socket: impl AsFd, buffer: &mut [u8]) -> io:
     let received = loop {
         match rustix::net::recvmsg(&socket, &mut [IoSliceMut::new(buffer)], &mut control, flags) {
             Ok(received) => break received,
-            // If the other side closed with unread input, Linux reports a reset once. Its last messages follow.
+            // Retry after a reset too. Linux reports one if the other side closed with unread input, but the last
+            // messages of that side can still be read afterwards.
             Err(Errno::INTR | Errno::CONNRESET) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,5 @@
-//! Finds and kills the processes that a dead guard left behind, by their [marks](crate::marks).
+//! Finds and kills the processes that a dead guard left behind, which is called a *sweep*. They are recognized by the
+//! [mark](crate::marks) that all processes of a node's children carry.
 //!
 //! No process id is stored, so a reused id or a reboot cannot make a sweep kill an unrelated process.
 
@@ -33,8 +34,9 @@ pub enum SweepError {
     },
 }
 
-/// Kills all processes with this mark and their descendants. Blocks until they are gone, and returns their number.
-/// The caller must hold the [`super::GuardLock`], and no guard may run.
+/// Kills all processes that carry `mark`, the random id of a node's data folder, and their descendants. Blocks until
+/// they are gone, and returns their number. Call this only while holding the [`super::GuardLock`], and while no guard
+/// runs.
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
 pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     let mut first_kill = None;
@@ -44,7 +46,8 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     // moment.
     let mut empty_searches = 0;
     while empty_searches < 2 {
-        // A process can drop both marks, but it stays in its cgroup.
+        // Also take all processes in the cgroups of the runs. A process can remove the mark by which `search` finds it
+        // from its environment and its resource limits, but it stays in its cgroup.
         let inside = cgroup.iter().flat_map(RunCgroup::processes).filter_map(|pid| Stat::of(pid).ok().flatten());
         found.extend(inside.map(|process| (process.pid, process.started)));
         let left = search(mark, &found).map_err(SweepError::Proc)?;
@@ -65,13 +68,14 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     Ok(found.len())
 }
 
-/// The processes with this mark and their descendants, except for the calling process.
+/// The processes that carry `mark`, the random id of a node's data folder, and their descendants. The calling process
+/// is left out.
 pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
     Ok(search(mark, &HashSet::new())?.iter().map(|process| process.pid).collect())
 }
 
-/// Finds the marked processes and their descendants. `known` holds the id and start time of processes that were found
-/// before, because those may have lost their marked parent since.
+/// Finds the processes that carry `mark` or are in `known`, and their descendants. `known` holds the id and start time
+/// of processes from earlier searches. Without it, an unmarked process would be missed once its marked parent is dead.
 fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     let own = rustix::process::getpid();
     let mut found = Vec::new();
@@ -132,7 +136,7 @@ mod tests {
         let spawn = |mark: &str| Command::new("sleep").arg("60").env(MARK_VARIABLE, mark).spawn().unwrap();
         let mut ours = spawn(&mark);
         let mut other = spawn("another");
-        // Until the exec, the process has its parent's environment.
+        // Wait until the spawned process shows `MARK_VARIABLE`. Until its exec, it has its parent's environment.
         let began = Instant::now();
         while find_marked(&mark).unwrap().is_empty() && began.elapsed() < SWEEP_LIMIT {
             std::thread::yield_now();

@@ -64,13 +64,13 @@ pub fn fork() -> io::Result<Fork> {
     }
 }
 
-/// The size of the stack between [`fork_for_exec`] and the exec. Only touched pages take memory, and they are freed
-/// after the exec. That matters because there are many reapers, and each lives as long as its program.
+/// The size of the stack that a new process uses between [`fork_for_exec`] and its exec. The stack is unmapped after
+/// the exec, so that it takes no memory in the many long-lived reapers.
 const EXEC_STACK: usize = 256 * 1024;
 
 /// Starts a process that runs `exec_or_exit`, which must exec or exit. As with `posix_spawn`, the new process shares
-/// this process's memory and has its own stack, and the caller is suspended until the exec. A full fork would take
-/// about as long as the exec itself.
+/// this process's memory and has its own stack, and the calling thread is suspended until the exec. This avoids a full
+/// fork, which would take about as long as the exec itself.
 pub fn fork_for_exec<F: Fn()>(exec_or_exit: &F) -> io::Result<Pid> {
     extern "C" fn begin<F: Fn()>(exec_or_exit: *mut libc::c_void) -> libc::c_int {
         // SAFETY: this is the reference that the parent passed, and the parent is suspended in the frame that owns it.
@@ -212,8 +212,8 @@ pub fn signal_group(group: Pid, signal: i32) -> io::Result<()> {
     }
 }
 
-/// Closes every descriptor from 3 on that is not in `keep`. Their owners do not learn of it, so only a freshly forked
-/// process may call this, and it must never return to the code that owns them.
+/// Closes every descriptor from 3 on that is not in `keep`. The Rust values that own those descriptors still exist, and
+/// must never be used or dropped. So call this only in a freshly forked process that never returns to their code.
 pub fn close_descriptors_except(keep: &[&OwnedFd]) {
     let mut kept: Vec<RawFd> = keep.iter().map(|descriptor| descriptor.as_raw_fd()).collect();
     kept.sort_unstable();
@@ -256,8 +256,8 @@ fn open_descriptors() -> Vec<RawFd> {
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// Keeps the C library from reserving 64 MiB of address space for each thread, which would count against `ulimit -v`.
-/// The node's own memory comes from jemalloc.
+/// Limits the C library's allocator to one arena. It would otherwise reserve 64 MiB of address space for each thread,
+/// which counts against `ulimit -v`. One arena is enough, because the node's own memory comes from jemalloc.
 pub fn use_one_c_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: this only sets a number in the C library, which takes its own lock for that.

@@ -11,7 +11,8 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, WaitStatus};
 use super::procfs::{self, parse_pid};
 use super::sys;
 
-/// The pauses between two rounds. The longer one applies after `SHORT_ROUNDS`, if the kernel is slow to end a process.
+/// The pauses between two attempts to kill and reap all children. `LATER_PAUSE` applies after `SHORT_ROUNDS` attempts,
+/// so that the loop does not spin if the kernel is slow to end a process.
 const FIRST_PAUSE: Duration = Duration::from_micros(200);
 const LATER_PAUSE: Duration = Duration::from_millis(5);
 const SHORT_ROUNDS: u32 = 50;
@@ -36,8 +37,8 @@ pub fn children() -> ChildList {
 }
 
 fn children_among(mut pids: Vec<Pid>) -> ChildList {
-    // If `/proc` hides the processes of other users, it also hides PID 1. The list is still complete if this process
-    // has no children.
+    // `/proc` may hide the processes of other users, and then it hides PID 1 too. So the list is complete if PID 1 is
+    // visible, or if the kernel says that this process has no children at all.
     let is_complete = pids.contains(&Pid::INIT) || !can_wait_for(WaitId::All);
     pids.retain(|pid| is_child(*pid));
     ChildList { pids, is_complete }

@@ -5,7 +5,7 @@
 //!   session ◄─ Started, Ready, Exited ───────────────┘   └── tasks of each run: output, checks, worker
 //! ```
 //!
-//! This module makes no decisions, because the session decides what runs and when. The session queues an order without
+//! This module makes no decisions. The `session` module decides what runs and when. It queues an order here without
 //! waiting, and receives the result as an event.
 
 mod board;
@@ -55,12 +55,12 @@ pub use self::traffic::ConnectionTraffic;
 use crate::files::NodeFiles;
 use crate::{ChildEvent, ChildOrder, Processes};
 
-/// The capacity of the channel of events to the session. Further events wait in the table of runs, at most a few for
-/// each run.
+/// The capacity of the channel that carries events about children to the `session` module. If it is full, further
+/// events wait in the `RunTable`. That backlog stays small, because each run has only a few events.
 const WAITING_EVENTS: usize = 256;
 
-/// The time that a shutdown may take beyond the grace period of the runs. Process trees may die slowly, and their
-/// output must still be read.
+/// The time that a shutdown may take beyond the grace period of the runs, before the node kills its guard. It allows
+/// for process trees that die slowly, and for reading their last output.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(2);
 
 /// The settings for [`ChildProcesses::launch`].
@@ -72,7 +72,7 @@ pub struct ChildOptions {
     pub data: PathBuf,
     /// The disk of the data folder.
     pub disk: Disk,
-    /// The mark of the data folder, see [`pando_node_guard::mark`].
+    /// The random id of the data folder, by which leftover processes are found. See [`pando_node_guard::mark`].
     pub mark: String,
     /// The held lock of the data folder. It is released when [`ChildProcesses::shutdown`] returns, or else when the
     /// process ends.
@@ -80,13 +80,14 @@ pub struct ChildOptions {
     /// The program that becomes the guard if it is called with the argument `guard`. The default is the running
     /// program.
     pub program: PathBuf,
-    /// The folder with the node's certificate and key, for the obituary.
+    /// The folder with the node's certificate and key, which the guard needs to report the node's death.
     pub identity: PathBuf,
-    /// The source of the files of children. By default it has only the files in the data folder.
+    /// Provides the files that specs send along with their children. By default it has only the files that are already
+    /// in the data folder.
     pub files: NodeFiles,
     /// The voters to which the guard reports the death of this node.
     pub voters: Vec<VoterAddress>,
-    /// How long the guard tries to send its obituary. The default is [`OBITUARY_LIMIT`].
+    /// How long the guard tries to report the death of this node. The default is [`OBITUARY_LIMIT`].
     pub obituary_limit: Duration,
     /// The size at which a file of a child's log is rotated. The default is [`crate::logs::LOG_FILE_BYTES`].
     pub log_file_bytes: u64,
@@ -98,12 +99,14 @@ pub struct ChildOptions {
     pub node_socket: Option<String>,
     /// The destination for the traces of messages. By default tracing is off.
     pub traces: Traces,
-    /// The boot clock and the guard. By default they are the real ones.
+    /// Supplies the clock for leases, and starts the guard. The default is the real machine, which a simulation
+    /// replaces.
     pub machine: Arc<dyn Machine>,
 }
 
 impl ChildOptions {
-    /// The default options, without voters for an obituary. Fails if the path of the running program is unknown.
+    /// The default options. They list no voters, so the guard cannot report the node's death. Fails if the path of the
+    /// running program is unknown.
     pub fn new(node: NodeName, data: PathBuf, mark: String, lock: GuardLock) -> io::Result<Self> {
         Ok(Self {
             identity: data.clone(),
@@ -150,16 +153,16 @@ pub enum ChildrenError {
     },
 }
 
-/// A handle that starts and stops children. Its queue needs no bound, because each run causes only a few orders and
-/// renewals replace each other.
+/// A handle that starts and stops children. Its queue of orders is unbounded, but cannot grow far: each run causes only
+/// a few orders, and a lease renewal replaces one that still waits for the guard.
 ///
 /// If the last handle or the receiver of events is dropped without [`ChildProcesses::shutdown`], the guard acts as if
-/// the node had died. It kills all children and sends an obituary.
+/// the node had died. It kills all children and reports that death to the cluster.
 #[derive(Debug, Clone)]
 pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
-    /// A separate queue that lets renewals overtake other orders, because preparing thousands of starts may take longer
-    /// than a lease.
+    /// A separate queue for lease renewals, so that they overtake other orders. Behind thousands of starts, a renewal
+    /// could wait until the lease has run out.
     renewals: mpsc::UnboundedSender<ChildOrder>,
     board: RunBoard,
     machine: Arc<dyn Machine>,
@@ -184,13 +187,13 @@ impl ChildProcesses {
         self.board.clone()
     }
 
-    /// Stops all runs, each with at most this grace period, and then ends the guard without an obituary. Returns when
-    /// the runs and the guard are gone. If the guard takes much longer than the grace period, this kills it and all its
-    /// runs.
+    /// Stops all runs, each with at most this grace period, and then ends the guard, which reports no death to the
+    /// cluster. Returns when the runs and the guard are gone. If that takes much longer than the grace period, this
+    /// kills the guard and all its runs.
     pub async fn shutdown(&self, grace: Duration) {
         let (reply, mut done) = oneshot::channel();
         self.order(ChildOrder::Shutdown { grace, reply });
-        // The sender is dropped if the guard was lost. All children are gone in that case too.
+        // Only a timeout matters here. `done` fails if the guard was lost, but all children are gone in that case too.
         if tokio::time::timeout(grace + SHUTDOWN_MARGIN, &mut done).await.is_err() {
             tracing::error!("the guard does not exit: killing it and all children on this node");
             self.order(ChildOrder::KillGuard);

@@ -25,19 +25,24 @@ use crate::types::Types;
 /// The default size of the log, 64 MiB. All default [`Limits`] are derived from it.
 pub const DEFAULT_LOG_BYTES: u64 = 64 << 20;
 
-/// The shortest length of a voter's turn for starting a snapshot. Voters take turns so that a majority of the disks
-/// stays free for new entries. The turns follow the wall clock. If clocks differ, two voters may write at once, which
-/// is harmless.
+/// The shortest length of a turn, the time slot in which one voter may start a snapshot. Voters take turns so that a
+/// majority of the disks stays free for new log entries.
+///
+/// Each voter computes the turns from its wall clock. If clocks differ, two voters may write at once, which is
+/// harmless.
 const TURN: Duration = Duration::from_secs(2);
-/// The bytes of a snapshot that a disk writes within one [`TURN`], even if it has other writes too.
+/// The number of snapshot bytes that a disk is expected to write within one [`TURN`], even while it has other writes.
+/// Larger snapshots get longer turns.
 const OF_ONE_TURN: u64 = 128 << 20;
 
 /// The sizes at which a voter takes snapshots and purges its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The least growth of the log, in bytes, that makes a snapshot due. If the last snapshot is larger, the log must
-    /// grow by that size instead. A due snapshot waits for this voter's turn, unless the log has grown by twice as
-    /// much. The default is 64 MiB.
+    /// The least growth of the log, in bytes, that makes a snapshot due. If the last snapshot is larger than this, the
+    /// log must grow by the size of that snapshot instead. The default is 64 MiB.
+    ///
+    /// Voters take turns with their snapshots. A due snapshot waits for this voter's turn, unless the log has grown by
+    /// twice the required amount.
     pub snapshot_after_at_least: u64,
     /// The most growth of the log, in bytes, before a snapshot is taken. It limits how much a restart must apply again.
     /// The default is 512 MiB.
@@ -100,14 +105,15 @@ pub struct RetentionPlan {
     pub purge: Option<u64>,
 }
 
-/// Decides whether to take a snapshot, and how much of the log to purge. It purges only whole files, because less would
-/// free no space, and never an entry after the snapshot.
+/// Decides whether to take a snapshot, and how much of the log to purge. It purges only whole files, because purging
+/// part of a file frees no space. It never purges an entry that the snapshot does not cover.
 pub fn step(reading: &DiskReading, limits: &Limits) -> RetentionPlan {
     RetentionPlan { take_snapshot: is_snapshot_due(reading, limits), purge: purge(reading, limits) }
 }
 
 fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
-    // A voter that waits for its turn may let the log grow to twice the threshold, so halve the upper limit.
+    // Several voters take turns with their snapshots, and one that waits may let its log grow to twice the threshold.
+    // Cap the threshold at half of `snapshot_after_at_most`, so that the log still stays within that size.
     let most = if reading.voters.0 > 1 { limits.snapshot_after_at_most / 2 } else { limits.snapshot_after_at_most };
     let due = reading.snapshot_bytes.clamp(limits.snapshot_after_at_least.min(most), most);
     let grown = bytes_after(&reading.log, reading.snapshot);
@@ -115,16 +121,17 @@ fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
     reading.applied > reading.snapshot && grown >= due && (is_overdue || is_its_turn(reading))
 }
 
-/// Whether it is this voter's turn to start a snapshot. A turn is long enough to write a snapshot of the current size.
-/// All voters have snapshots of nearly the same size, so they compute the same turns.
+/// Whether this voter may start a snapshot now. Wall-clock time is divided into slots, which go to the voters in
+/// rotation. A slot is long enough to write a snapshot of the current size. All voters have snapshots of nearly the
+/// same size, so they compute the same slots.
 fn is_its_turn(reading: &DiskReading) -> bool {
     let length = TURN.as_millis() as u64 * (reading.snapshot_bytes / OF_ONE_TURN + 1).next_power_of_two();
     let (voters, place) = reading.voters;
     reading.wall / length % voters.max(1) == place
 }
 
-/// The bytes of the log files that begin after `index`. The file that holds `index` does not count. Otherwise that file
-/// alone could make the next snapshot due right after the last one.
+/// The growth of the log since the snapshot at `index`, as the bytes of the files that begin after that entry. The file
+/// that holds `index` does not count, because its size alone could make the next snapshot due at once.
 fn bytes_after(log: &LogExtent, index: Option<u64>) -> u64 {
     let mut bytes = 0;
     let mut ends_before = None;
@@ -197,7 +204,8 @@ impl Retention {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent().await?;
         let current = self.snapshots.current();
-        // The log is read first. A purge between the two reads thus cannot seem to pass the snapshot.
+        // The log was read before the snapshot. In the other order, a new snapshot and a purge between the two reads
+        // could make this assertion fail, although nothing is wrong.
         debug_assert!(
             log.purged <= current.as_ref().and_then(|snapshot| snapshot.header().applied).map(|id| id.index),
             "a purge must never pass the stored snapshot"
@@ -221,7 +229,8 @@ fn followers(metrics: &RaftMetrics<Types>) -> Vec<Option<u64>> {
     others.map(|(_, matched)| matched.as_ref().map(|id| id.index)).collect()
 }
 
-/// The number of voters, and this node's position among them. A learner shares the turn of the first voter.
+/// The number of voters, and this node's position among them, which decides when it may take a snapshot. A learner gets
+/// position 0, like the first voter.
 fn place_among_voters(metrics: &RaftMetrics<Types>) -> (u64, u64) {
     let voters: BTreeSet<_> = metrics.membership_config.membership().voter_ids().collect();
     let before = voters.range(..metrics.id).count();

@@ -43,8 +43,8 @@ struct SnapshotContent {
     header: Header,
     bytes: u64,
     file: File,
-    /// The temporary path of the file until it becomes the current snapshot. Dropping the last handle removes a file
-    /// that is still there.
+    /// The temporary path of the file, or `None` once it has become the current snapshot. If the last handle is dropped
+    /// before that, the temporary file is removed.
     unadopted: Mutex<Option<PathBuf>>,
     /// The path of the file once it is the current snapshot.
     adopted: PathBuf,
@@ -75,15 +75,15 @@ impl Snapshot {
         })
     }
 
-    /// Verifies every byte of the snapshot. This keeps only one section in memory at a time.
+    /// Verifies every byte of the snapshot. This reads the file block by block, and never holds all of it in memory.
     pub fn verify(&self) -> Result<Header, StorageError> {
         let (header, mut parts) = self.parts()?;
         while parts.next_part().map_err(|e| self.refused(e))?.is_some() {}
         Ok(header)
     }
 
-    /// Reads the state, which also verifies every byte. This fails with [`StorageError::Contradiction`] if the parts
-    /// are intact but do not form a valid state.
+    /// Reads the cluster state, which also verifies every byte. This fails with [`StorageError::Contradiction`] if the
+    /// file is intact, but its content does not form a valid state.
     pub fn read(&self) -> Result<(Header, Cluster), StorageError> {
         let (header, mut reader) = self.parts()?;
         let mut failed = None;
@@ -94,7 +94,8 @@ impl Snapshot {
             })
         });
         let made = from_parts(parts);
-        // Read to the end of the file. The state is valid only if every part and the footer are intact.
+        // Read to the end of the file, even if `from_parts` has stopped early. The state is valid only if the whole
+        // file is intact.
         while failed.is_none() && reader.next_part().map_err(|e| self.refused(e))?.is_some() {}
         match (failed, made) {
             (Some(error), _) => Err(self.refused(error)),
@@ -130,7 +131,7 @@ impl Snapshot {
 impl Drop for SnapshotContent {
     fn drop(&mut self) {
         if let Some(path) = self.unadopted.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // If the file cannot be removed now, the next start removes it.
+            // If the file cannot be removed now, the next start of the node removes it.
             let _ = fs::remove_file(path);
         }
     }

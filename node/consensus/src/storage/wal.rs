@@ -17,8 +17,9 @@ use raft_log::codeq::{Decode, Encode};
 
 use super::format::{StoredLogId, StoredVote};
 
-// The markers differ from each other, and from the bytes 0 and 1, which raft-log uses for its version and for optional
-// values. The module documentation explains why.
+// The first byte of each kind of stored value. With these markers, a record whose type is damaged fails as invalid
+// data, and is not mistaken for a torn write. They differ from each other, and from the bytes 0 and 1, which raft-log
+// uses for its version and for optional values.
 const LOG_ID_MARK: u8 = 0xA5;
 const VOTE_MARK: u8 = 0xC3;
 const USER_DATA_MARK: u8 = 0x96;
@@ -43,8 +44,8 @@ impl raft_log::Types for Records {
     }
 }
 
-// The bytes that raft-log's cache needs for an entry in addition to the payload: the key, a share of the tree, and the
-// handle.
+// The bytes that an entry takes in raft-log's cache in addition to its payload. They cover its key, its share of the
+// map's nodes, and the pointer to the payload.
 const CACHE_OVERHEAD: u64 = 128;
 
 /// The encoded payload of an entry. The log does not interpret these bytes.
@@ -164,8 +165,8 @@ fn write_checked(mut out: impl Write, bytes: &[u8]) -> io::Result<usize> {
 }
 
 fn read_checked<const N: usize>(mut input: impl Read, mark: u8, what: &str) -> io::Result<[u8; N]> {
-    // Read and check the marker before the rest. A record of another type may be shorter, and reading past its end
-    // would look like a torn write.
+    // Check the value's first byte, which marks its kind, before reading the rest. If the record's type is damaged, the
+    // stored value may be shorter than expected. Reading past the end of the file would then look like a torn write.
     read_mark(&mut input, mark, what)?;
     let mut bytes = [mark; N];
     input.read_exact(&mut bytes[1..])?;

@@ -1,7 +1,8 @@
 //! Compares the wall clock with the clocks of the voters.
 //!
-//! A node remembers what each voter's clock showed, and carries that forward on its own monotonic clock. It therefore
-//! notices a jump of its own clock at the next reading, before a wrong time can reach the log.
+//! A node remembers what each voter's clock showed, and adds the time that has passed since on its own monotonic clock.
+//! So it can compare the clocks at any moment without asking again. It notices a jump of its own wall clock at once,
+//! before a wrong time can reach the Raft log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,14 +21,15 @@ use crate::control::Control;
 
 /// Two clocks agree if they differ by at most this many milliseconds. NTP keeps them far closer.
 const TOLERANCE: u64 = 2_000;
-/// The time limit for a voter's answer. A later answer would be too imprecise for a comparison.
+/// How long a node waits when it asks a voter for its time. A later answer would be too imprecise to compare clocks.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// A node reads its own clock this often.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A voter asks the other voters for their time this often. So does an agent whose clock no majority has confirmed.
+/// The interval at which a voter asks the other voters for their time. An agent uses it too, unless its clock agrees
+/// with a majority of the voters.
 const VOTERS_ASK_EVERY: Duration = Duration::from_secs(5);
-/// An agent with a confirmed clock asks the voters this often. That is rare, because there may be many agents, and
-/// their clocks decide nothing.
+/// The interval at which an agent asks the voters for their time, if its clock agrees with a majority of them. It is
+/// long because there may be many agents, and the cluster bases no decision on their clocks.
 const AGENTS_ASK_EVERY: Duration = Duration::from_secs(300);
 
 /// The wall clock of a node. If the local clock is wrong, this shows the time of the majority of the voters instead.
@@ -43,7 +45,8 @@ struct Comparison {
     voters: usize,
     /// Whether this node is a voter.
     is_voter: bool,
-    /// The last leadership epoch of this node in which it has asked the other voters for their time.
+    /// The leadership epoch in which this node last asked the other voters for their time, or `None` if it did not lead
+    /// then. The epoch counts how often this process has become the leader.
     asked_in: Option<u64>,
 }
 
@@ -67,8 +70,9 @@ impl WallClock {
         }
     }
 
-    /// Whether the clock is checked well enough to fire schedules in the leadership `epoch`. A new leader without a
-    /// result of the comparison must first ask the other voters once.
+    /// Whether the leader may trust this clock to start scheduled jobs. That is so if a majority of the voters is known
+    /// to agree on a time, or if this node has asked the voters since it became the leader. `epoch` identifies its
+    /// current leadership.
     pub fn is_checked(&self, epoch: u64) -> bool {
         let comparison = self.comparison();
         comparison.asked_in == Some(epoch) || comparison.verdict(human::now()) != ClockVerdict::Undecided
@@ -149,8 +153,8 @@ pub async fn compare(
     }
 }
 
-/// Reads the clocks of the other voters. A voter that does not answer keeps its last reading. With one of three voters
-/// down, that reading still shows which of the other two clocks is wrong.
+/// Asks the other voters for their time. If a voter does not answer, its last reading is kept. So even with one of
+/// three voters down, that reading breaks the tie if the other two clocks disagree.
 async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory: &Directory) {
     let voters = directory.voters();
     {
@@ -169,7 +173,8 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
 }
 
 async fn hand_over(control: &Control, witness: NodeName) {
-    // The witness may have died since it answered.
+    // Prefer `witness`, a voter whose clock agrees with the majority. It may have died since it answered, so fall back
+    // to any voter.
     let moved = match control.transfer(Some(witness)).await {
         Err(_) if control.leads() => control.transfer(None).await,
         moved => moved,

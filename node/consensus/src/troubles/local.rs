@@ -10,11 +10,12 @@ use pando_protocol::{human, sentences};
 use super::{TroubleKind, Troubles};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A detour is reported only after this long. While a voter restarts, a detour may work a moment before the direct
-/// connection does.
+/// How long this node must have reached a voter only through another voter before it reports a broken link. When a
+/// voter restarts, the indirect route may work a moment before the direct one, and that is no fault.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
-/// Reports a slow disk, lasting detours and an expiring certificate. It never returns.
+/// Checks every second for a slow disk, for voters that are reachable only through another voter, and for an expiring
+/// certificate. It records the findings in `troubles`, and never returns.
 pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;

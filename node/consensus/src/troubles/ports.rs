@@ -1,4 +1,5 @@
-//! Finds nodes whose TCP port is blocked, and remembers the nodes that services should try last.
+//! Finds nodes whose TCP port is blocked. It also remembers the nodes to which a connection has failed, so that
+//! connections to a service go to other nodes first.
 //!
 //! The leader tries the ports of the other nodes in turn. Every node tries a port again after a connection to it has
 //! failed.
@@ -24,8 +25,8 @@ const SURVEYED_AT_ONCE: usize = 8;
 /// A port counts as blocked after this many failures in a row. A single failure may come from a lost packet or a
 /// starting node.
 const FAILURES: u32 = 3;
-/// A failing node stays on the list for at least this long. A successful connection proves little, because the kernel
-/// accepts connections even if the node hangs.
+/// The shortest time for which a node counts as failing, even if a test connection to it succeeds. Such a success
+/// proves little, because the kernel accepts connections even if the node hangs.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The nodes to which a TCP connection has failed. Clones share them.
@@ -52,7 +53,7 @@ impl FailingNodes {
         self.nodes().remove(node);
     }
 
-    /// Whether other nodes should be tried before this one.
+    /// Whether a connection to this node has failed recently, so that other nodes should be tried first.
     pub fn contains(&self, node: &NodeName) -> bool {
         self.nodes().contains_key(node)
     }
@@ -62,7 +63,8 @@ impl FailingNodes {
     }
 }
 
-/// Tries ports, and reports those that are blocked. `is_used` says whether a service runs on a node. It never returns.
+/// Regularly connects to the TCP ports of other nodes, and reports those that are blocked. `is_used` says whether a
+/// service runs on a node. This never returns.
 pub async fn check(
     own: NodeName,
     control: Option<Control>,

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use super::{REPORT_LIFETIME, Troubles};
 
-/// Sends a report after each change, and regularly while this node sees a trouble. It never returns.
+/// Sends this node's troubles to the voters whenever one begins or ends, and regularly while any lasts. It never
+/// returns.
 pub async fn report(own: NodeName, troubles: Troubles, peers: Peers, directory: Directory) {
     let mut changes = troubles.found.subscribe();
     let pause = REPORT_LIFETIME / 3;

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 /// The byte that marks a payload as a batch. It is the index of the variant [`SealedPayload::Batch`].
 const MARK: u8 = 1;
 
-/// Encodes like the first variants of [`super::wire::Payload`] and of the payload in the log.
+/// Serializes a borrowed batch as the payload of a log entry. Its variants match the first ones of
+/// [`super::wire::Payload`] and of the stored payload, so the same bytes serve for the network and the log.
 #[derive(Serialize)]
 enum Writing<'a> {
     #[allow(dead_code)] // This variant only gives `Batch` the index 1.
@@ -34,8 +35,9 @@ enum SealedPayload {
     Batch(Batch),
 }
 
-/// A batch as it is stored and sent. Clones share the bytes. The first call of [`Self::open`] takes the decoded batch,
-/// if there is one.
+/// An encoded batch of commands, as it is stored in the log and sent to followers. Clones share the bytes.
+///
+/// A batch that came from the network also caches its decoded form, until the first call of [`Self::open`] takes it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Bytes", into = "Bytes")]
 pub struct Sealed {
@@ -53,14 +55,15 @@ impl Sealed {
         Self::under(u32::MAX, batch)
     }
 
-    /// Encodes a batch for voters that may know only this version of the rules. Newer optional fields are left out.
+    /// Encodes a batch so that voters can read it if they know only version `rules` of the state machine. Optional
+    /// fields of later versions are left out.
     ///
     /// This fails like [`Self::new`], and with [`CodecError::TooNew`] if a command requires a newer version.
     pub fn under(rules: u32, batch: &Batch) -> Result<Self, CodecError> {
         let mut bytes = Vec::with_capacity(256);
         codec::encode_under::<ENTRY_LIMIT>(rules, &mut bytes, &Writing::Batch(batch))?;
-        // Drop the spare capacity. The log keeps these bytes for long, and counts only their length against its memory
-        // limit.
+        // Drop the vector's unused capacity. The log caches these bytes for a long time and counts only their length,
+        // so unused capacity would let the cache exceed its memory limit.
         Ok(Self::from(Bytes::from(bytes.into_boxed_slice())))
     }
 
@@ -69,8 +72,9 @@ impl Sealed {
         matches!(**bytes, [codec::VERSION | codec::EXTENDED_VERSION, MARK, ..]).then(|| Self::from(bytes.clone()))
     }
 
-    /// Wraps the bytes that followed a log id in a received frame, together with their decoded `batch`. Returns `None`
-    /// if the bytes do not begin with the marker of a batch.
+    /// Builds the stored form of a batch that arrived from the leader, and caches the decoded `batch`. `behind_the_id`
+    /// holds the bytes of the network frame after the log id. Returns `None` if they do not begin with the marker of a
+    /// batch.
     pub fn received(version: u8, behind_the_id: &[u8], batch: Batch) -> Option<Self> {
         let written = behind_the_id.strip_prefix(&[MARK])?;
         let bytes = [&[version, MARK], written].concat().into();
@@ -82,7 +86,8 @@ impl Sealed {
         &self.bytes
     }
 
-    /// The bytes as they follow the log id in a frame.
+    /// The bytes to send after the log id in a network frame. They are the stored bytes without the codec's version
+    /// byte.
     pub fn behind_the_id(&self) -> &[u8] {
         &self.bytes[1..]
     }
@@ -92,8 +97,8 @@ impl Sealed {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Takes the decoded batch if there is one, and decodes the bytes otherwise. Decoding can fail if a newer build
-    /// wrote them.
+    /// Returns the batch. If a decoded copy is cached, this takes it out of the cache. Otherwise it decodes the bytes,
+    /// which can fail if a newer build wrote them.
     pub fn open(&self) -> Result<Batch, CodecError> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
         open.map_or_else(|| self.decode(), Ok)

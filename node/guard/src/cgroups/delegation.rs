@@ -1,6 +1,7 @@
 //! Finds out whether the node may manage its own cgroup. This module writes nothing.
 //!
-//! Write permission is not enough: root may write everywhere, and the cgroup of a terminal belongs to its user.
+//! The cgroup must be delegated to the node, and write permission alone does not show that. Root may write to every
+//! cgroup, and a user may own the cgroup of a terminal that other programs share.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs;
@@ -24,7 +25,8 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
     if access(top.join("cgroup.subtree_control"), Access::WRITE_OK).is_err() {
         return Err(format!("its cgroup is read-only: allow it to write to {}", top.display()));
     }
-    // A process without a parent is the container's init or comes from `docker exec`. The node tolerates both.
+    // Look for processes in the cgroup that do not belong to Pando. In a container, a process without a parent is its
+    // init or comes from `docker exec`, and the node tolerates both.
     let is_foreign = |process: &Stat| !(is_of_pando(process) || (is_container && process.parent.is_none()));
     match members(&top).into_iter().filter_map(stat).find(is_foreign) {
         Some(other) => {
@@ -34,7 +36,8 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
     }
 }
 
-/// The cgroup in which this node was started, even if it has moved into its leaf since. `None` without cgroup v2.
+/// The cgroup in which this node was started, even if it has since moved into the child cgroup `pando-node`. Returns
+/// `None` without cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
     let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
     let path = memberships.lines().find_map(|line| line.strip_prefix("0::/")).filter(|path| !path.starts_with(".."))?;

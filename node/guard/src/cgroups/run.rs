@@ -39,9 +39,10 @@ impl RunCgroup {
         File::options().write(true).open(self.0.join("cgroup.procs"))
     }
 
-    /// Moves this process into one leaf of the run's cgroup, and returns the path of a second leaf for the container,
-    /// in the form that runc expects. A cgroup that contains processes cannot have child cgroups with controllers. The
-    /// limits of the run cover both leaves.
+    /// Divides the run's cgroup into two child cgroups, which share the run's resource limits. This process moves into
+    /// the first. The second is for the container, and its path is returned in the form that runc expects.
+    ///
+    /// The move is needed because a cgroup that contains processes cannot enable controllers for its children.
     pub(crate) fn split_for_container(&self) -> io::Result<PathBuf> {
         let leaf = self.0.join("runc");
         fs::create_dir(&leaf)?;
@@ -56,7 +57,7 @@ impl RunCgroup {
         self.counter("memory.events", "oom_kill") > Some(0)
     }
 
-    /// The limit of the run that its processes have reached, if any.
+    /// The memory limit or the process limit of the run, if the cgroup's event counters show that the run has hit it.
     pub(crate) fn reached(&self, limits: ResourceLimits) -> Option<ReachedLimit> {
         let memory = limits.memory.filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
         let processes = limits.processes.filter(|_| self.counter("pids.events", "max") > Some(0));

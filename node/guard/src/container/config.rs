@@ -25,7 +25,8 @@ const CAPABILITIES: [&str; 10] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// Describes the main process or a probe. The variables of the child override those of the image.
+/// Builds the OCI description of the container's main process, or of a health check command in it. The child's
+/// environment variables override those of the image.
 pub(super) fn process(
     plan: &ContainerPlan,
     image: &ImageSettings,
@@ -101,8 +102,8 @@ pub(super) fn container(
         "linux": {
             "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind }))),
             "cgroupsPath": cgroup.unwrap_or("".as_ref()),
-            // The cgroup of the run enforces these limits. The container sees only its own nested cgroup, so that
-            // cgroup repeats them.
+            // The run's outer cgroup already enforces the memory and CPU limits. They are repeated here because
+            // programs in the container can read only the container's own cgroup.
             "resources": {
                 "memory": plan.limits.memory.map(|bytes| json!({ "limit": bytes })),
                 "cpu": plan.limits.millicores.map(|milli| json!({ "quota": u64::from(milli) * 100, "period": 100_000 })),

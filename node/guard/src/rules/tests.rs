@@ -44,7 +44,7 @@ fn final_report(number: u64) -> GuardInput {
     GuardInput::Reaper(run(number), FromReaper::Ended(ending))
 }
 
-/// A guard with run 1 under [`SESSION`], whose kill time is 1000.
+/// A guard with run 1 under [`SESSION`]. Without a renewal, it kills that run at 1000 ms.
 fn guarded() -> GuardRules {
     let mut rules = GuardRules::default();
     rules.step(at(0), renew(SESSION, 1000));
@@ -168,7 +168,7 @@ fn a_fenced_session_is_still_named_since_the_cluster_may_wait_for_its_lease() {
     assert_eq!(rules.step(at(1002), GuardInput::NodeGone), [GuardAction::End(vec![SESSION])]);
 }
 
-/// A guard with two runs under [`SESSION`], whose kill time is 1000. Only run 2 survives a disconnect.
+/// A guard with two runs under [`SESSION`], which expires at 1000 ms. Only run 2 survives a disconnect.
 fn with_survivor() -> GuardRules {
     let mut rules = guarded();
     let order = surviving(2);
@@ -237,7 +237,7 @@ fn limited(limit: StopLimit) -> StartOrder {
     StartOrder { outlives: Outlives::Until(limit), ..order(1, SESSION) }
 }
 
-/// A guard whose run 1 has this limit. The lease of 2 s was last renewed at 1000.
+/// A guard whose run 1 has `limit` as its `stop_after` setting. The lease of 2 s was last renewed at 1000 ms.
 fn with_limit(limit: StopLimit) -> GuardRules {
     let mut rules = GuardRules::default();
     let pace = ToGuard::Pace { lease: Duration::from_secs(2), beat: Duration::from_millis(200) };

@@ -1,5 +1,5 @@
-//! Shares the status and the resource usage of the runs with the rest of the node, without a request to the lease
-//! thread.
+//! Shares the status and the resource usage of the runs with the rest of the node. Readers need not send a request to
+//! the thread that renews the lease and manages the runs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -24,10 +24,12 @@ pub struct RunBoard {
     pub ports: PortBoard,
     /// The input and output of attached tasks.
     pub tasks: TaskBoard,
-    /// The secrets of the runs. A run gets its secret before its process starts.
+    /// The secrets with which runs authenticate when they send messages through the node. A run gets its secret before
+    /// its process starts.
     pub secrets: SecretBoard,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
-    /// This lock serializes the readers, so that many of them share one measurement.
+    /// Lets only one call of [`Self::read`] measure resource usage at a time, so that concurrent calls can reuse the
+    /// measurement of the first.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -43,8 +45,8 @@ pub(super) struct ShownRun {
 }
 
 impl RunBoard {
-    /// The status of the runs at and below a path, or of all runs. Without `with_usage`, runs that have no notify
-    /// socket are left out.
+    /// The status of the runs at and below a path, or of all runs. `with_usage` adds their resource usage. Without it,
+    /// a run is listed only if it has a `$NOTIFY_SOCKET`, because there is nothing else to show.
     pub async fn read(&self, below: Option<Path>, with_usage: bool) -> Vec<RunFigures> {
         let runs = self.runs().clone();
         if runs.is_empty() {
@@ -78,7 +80,8 @@ impl RunBoard {
         BoardEntry(self.clone(), incarnation)
     }
 
-    /// Locks the map. The lease thread takes this lock too, so readers hold it only to clone the map.
+    /// Locks the map of runs. The thread that renews the lease takes this lock too and must not wait, so readers hold
+    /// it only to clone the map.
     fn runs(&self) -> MutexGuard<'_, OrdMap<Incarnation, Arc<ShownRun>>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }

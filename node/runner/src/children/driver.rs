@@ -125,7 +125,8 @@ impl ChildDriver {
                 }
             }
             DriverEnd::GuardGone => self.lose_guard().await,
-            // Dropping the driver closes the socket. The guard then kills the children and sends an obituary.
+            // Dropping the driver closes the guard's socket. The guard then kills the children and reports the node as
+            // dead.
             DriverEnd::NodeGone => {}
         }
     }
@@ -140,8 +141,8 @@ impl ChildDriver {
                 Some(renewal) = self.renewals.recv() => DriverInput::Order(Some(renewal)),
                 message = self.link.receive(&mut buffer) => DriverInput::Guard(message),
                 sent = self.link.send(front) => DriverInput::Sent(sent),
-                // Events come before orders, so that the guard's messages do not wait while hundreds of starts are
-                // prepared.
+                // Publish events before taking new orders. Otherwise news from the guard, such as an exit, would wait
+                // while hundreds of starts are prepared.
                 permit = self.events.reserve(), if waiting => match (permit, self.table.events.pop_front()) {
                     (Ok(permit), Some(event)) => {
                         permit.send(event);
@@ -171,13 +172,15 @@ impl ChildDriver {
             DriverInput::Sent(Err(_)) => self.outbox.clear(),
             DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.handle_order(renewal),
             DriverInput::Order(Some(order)) => {
-                // No order may overtake a renewal that was sent before it.
+                // Lease renewals have their own queue. Handle the waiting ones first, because this order may depend on
+                // one: the guard refuses a start under a session that was not renewed yet.
                 while let Ok(renewal) = self.renewals.try_recv() {
                     self.handle_order(renewal);
                 }
                 self.handle_order(order);
             }
-            // The runner has ended during a shutdown. The remaining runs still get their grace period.
+            // The receiver of events was dropped during a shutdown. Discard the events and go on, so that the remaining
+            // runs still get their grace period.
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
@@ -225,7 +228,8 @@ impl ChildDriver {
             ChildOrder::SendToGuard(message) => self.outbox.push_small(&message),
             ChildOrder::PingGuard(number) => self.outbox.push_small(&ToGuard::Call { number }),
             ChildOrder::KillGuard => {
-                // The guard does not exit cleanly now, so the node must sweep for the processes that it leaves.
+                // Remember the kill, so that the end of the guard does not count as a clean exit. The node must then
+                // find and kill the processes that the guard leaves.
                 self.killed_guard = true;
                 self.guard.kill();
             }
@@ -236,7 +240,8 @@ impl ChildDriver {
         }
     }
 
-    /// Sends the reload signal if the new files were installed, and otherwise tries the installation again.
+    /// Handles the end of an attempt to update the files of a running child. If the new files were installed, this
+    /// sends the spec's `reload_signal`, if any. Otherwise it tries the installation again.
     fn finish_reload(&mut self, run: Incarnation, has_files: bool) {
         let Some((path, spec)) = self.table.running(run) else { return };
         match spec.reload_signal.filter(|_| has_files) {
@@ -260,7 +265,8 @@ impl ChildDriver {
     }
 }
 
-/// Removes the folders of single runs and the sockets that an earlier process of this node has left.
+/// Removes the per-run folders and the worker sockets that an earlier process of this node has left. Returns the folder
+/// for new worker sockets.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
     let data = options.data.clone();

@@ -56,7 +56,8 @@ pub struct RunIdentity<'a> {
 /// The sockets and ports of a run, each of which is optional.
 #[derive(Clone, Copy, Default)]
 pub struct Sockets<'a> {
-    /// The node socket through which the run sends messages, and its secret for that socket.
+    /// The name of the socket through which the run sends messages to the node, and the secret with which it
+    /// authenticates there.
     pub node: Option<(&'a str, &'a str)>,
     /// The notify socket on which the run reports its readiness.
     pub notify: Option<&'a str>,
@@ -86,12 +87,14 @@ impl BaseEnvironment {
             // An image has its own values for these variables.
             PASSED_ON.iter().for_each(|name| _ = variables.remove(OsStr::new(name)));
         }
-        // The reaper sets the variables from files, and `HOME` for another user.
+        // Drop inherited values that the reaper will supply, because it does not overwrite a variable. It sets the
+        // variables that come from files, and `HOME` if the child runs as another user.
         for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
             variables.remove(OsStr::new(name));
         }
         for (key, value) in &spec.env {
-            // The spec parser refuses such names, but a spec from an older version may still have them.
+            // Skip names that begin with `PANDO_`. The spec parser refuses them, but a spec from an older version may
+            // still have them.
             if !key.starts_with("PANDO_") {
                 variables.insert(key.into(), value.into());
             }

@@ -11,8 +11,8 @@ use tokio::net::UnixDatagram;
 /// The node's end of the socket.
 #[derive(Debug)]
 pub struct GuardLink {
-    /// This type only lets tokio watch the descriptor. [`socket`] sends and receives the messages, because they may
-    /// carry descriptors.
+    /// A SEQPACKET socket, wrapped as `UnixDatagram` only so that tokio can wait for its readiness. The functions of
+    /// [`socket`] do the sending and receiving, because messages may carry descriptors.
     socket: UnixDatagram,
 }
 
@@ -36,8 +36,8 @@ impl GuardLink {
         }
     }
 
-    /// Sends a parcel, or waits forever if `parcel` is `None`. If the future is dropped, the parcel was not sent. An
-    /// error means that the guard is gone.
+    /// Sends a message to the guard, or waits forever if `parcel` is `None`. If the future is dropped before it
+    /// completes, the message was not sent. An error means that the guard is gone.
     pub async fn send(&self, parcel: Option<&Parcel>) -> io::Result<()> {
         let Some(parcel) = parcel else { return std::future::pending().await };
         loop {

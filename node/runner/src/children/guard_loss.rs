@@ -6,8 +6,9 @@ use std::time::Duration;
 use pando_node_guard::{GuardLock, LockError, SweepError, sweep, sys, tree};
 use rustix::process::{Pid, WaitOptions};
 
-/// How long the reapers get to kill their trees by themselves. They need only milliseconds. A reaper that hangs must
-/// not use up the rest of a lease, so the node kills it and sweeps for its processes.
+/// How long the reapers of a dead guard get to kill their process trees and exit. They usually need only milliseconds.
+/// After this time the node kills the reapers and their processes itself, because the children must be gone before the
+/// lease runs out.
 const REAPERS_LIMIT: Duration = Duration::from_millis(250);
 /// How long the kernel gets to end the reapers after they were killed.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
@@ -23,8 +24,8 @@ pub enum LossError {
     Children(#[from] SweepError),
 }
 
-/// Waits until all reapers are gone, kills those that take too long, and then sweeps. Returns the lock of the data
-/// folder, which it has acquired again. Blocks the calling thread.
+/// Waits until the reapers of a dead guard are gone, and kills those that take too long. Then it kills all leftover
+/// processes of children. Returns the lock of the data folder, which it has acquired again. Blocks the calling thread.
 #[expect(clippy::disallowed_methods, reason = "on a spare thread, after the children were killed")]
 pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, LossError> {
     let lock = match GuardLock::acquire_existing(data, REAPERS_LIMIT) {
@@ -39,8 +40,8 @@ pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, L
     Ok(lock)
 }
 
-/// Kills the reapers that this process has inherited as children. Other ids are skipped, because they may have been
-/// reused.
+/// Kills those of `reapers` that have become children of this process since the guard died. An id that is not a child
+/// is skipped, because it may belong to an unrelated process by now.
 fn kill_adopted(reapers: &[u32]) {
     for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
         if tree::is_child(pid) {

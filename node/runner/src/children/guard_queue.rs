@@ -3,8 +3,9 @@
 //! Starts wait behind all other messages, and the guard gets only a few of them at a time. Each start costs the guard a
 //! fork, and a ping that waited behind hundreds of forks would make a busy guard look hung.
 //!
-//! Overtaking a start is safe. The other message is about another run, or it ends the session, and the guard then
-//! refuses the start. To stop or kill a run whose start is still queued, the caller withdraws the start.
+//! It is safe for a message to overtake a queued start. Usually it concerns another run. If it ends the session, the
+//! guard refuses the start later. A stop or kill of the same run never overtakes, because [`GuardQueue::withdraw`]
+//! removes the start instead.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::OwnedFd;
@@ -13,9 +14,10 @@ use pando_node_guard::messages::{RunId, ToGuard};
 use pando_node_guard::socket::Parcel;
 use pando_protocol::ids::SessionId;
 
-/// The most starts that the guard has received but not answered. Further starts wait in this queue. The number keeps
-/// two cores busy. Even if each start takes 20 ms, the guard answers a ping within a third of the time that the
-/// shortest lease allows.
+/// The most start orders that the guard may have received but not answered. Further starts wait in this queue.
+///
+/// The number is high enough to keep two cores busy, and low enough that a ping does not wait long behind the starts.
+/// Even if each takes 20 ms, the guard answers within a third of the time that the shortest lease allows.
 const STARTS_AT_ONCE: usize = 16;
 
 /// The messages that wait to be sent to the guard.
@@ -31,11 +33,11 @@ pub struct GuardQueue {
 /// queue grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Replaced {
-    /// A renewal of this session. It takes the position of the older renewal, because the messages behind that one
-    /// depend on it.
+    /// A lease renewal of this session. It takes the queue position of the older renewal, because the messages behind
+    /// that one may need the session to be valid.
     Renewal(SessionId),
-    /// A ping. It goes to the end of the queue, because its answer proves that the guard has handled all earlier
-    /// messages.
+    /// A ping. The older ping is removed and the new one goes to the end of the queue, because its answer must prove
+    /// that the guard has handled all earlier messages.
     Call,
 }
 
@@ -76,7 +78,7 @@ impl GuardQueue {
         self.parcels.front().map(|(_, parcel)| parcel).or_else(start)
     }
 
-    /// Removes the parcel that [`Self::front`] returned, after it was sent.
+    /// Removes the message that [`Self::front`] returned, after it was sent.
     pub fn sent(&mut self) {
         if self.parcels.pop_front().is_some() {
             return;

@@ -11,7 +11,8 @@ use super::notify::NoticeWatch;
 use super::probe::{CheckResult, Prober};
 use crate::messages::RunReport;
 
-/// A failure that lasts is reported again after this time, with its newest output. Each report is a log entry.
+/// While a liveness check keeps failing, it is reported again at this interval, with its newest output. The interval is
+/// long because each report adds an entry to the Raft log.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Repeats the liveness check and reports its results, until the future is dropped.
@@ -64,7 +65,8 @@ async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: Ch
     }
 }
 
-/// Reports only the results that the cluster needs: changes, and lasting failures from time to time.
+/// Filters the results of a liveness check. It reports a change between passing and failing, and repeats a lasting
+/// failure every [`REPEAT_AFTER`].
 struct CheckReports<'a> {
     prober: &'a Prober,
     /// Whether the last reported check passed, and when that was reported.

@@ -1,4 +1,5 @@
-//! The boot clock and the guard, which the runner needs from its machine. The simulator supplies its own.
+//! The two things that running children needs from the machine: the clock for leases and a guard process. A simulation
+//! replaces both.
 
 use std::fmt::Debug;
 use std::io;
@@ -84,8 +85,8 @@ impl GuardProcess for RealGuard {
         let Self { mut process, sentinel, data, mark } = *self;
         Box::pin(async move {
             _ = process.wait().await;
-            // This first sweep needs neither the disk nor the lock. A process that hangs on the disk would keep holding
-            // the lock.
+            // Kill the leftover processes now, without waiting for the lock of the data folder. A reaper that hangs on
+            // the disk would keep holding that lock. A second search follows below, once the lock is acquired again.
             let swept = mark.clone();
             match Pool::Work.blocking(move || sweep(&swept)).await {
                 Ok(found) => {
@@ -108,7 +109,8 @@ fn spawn_guard(
     socket: OwnedFd,
     sentinel: io::PipeWriter,
 ) -> Result<tokio::process::Child, ChildrenError> {
-    // An upgrade may have replaced the file since this process started, and the guard must be of the same build.
+    // Start the guard from `/proc/self/exe` if it is this program. The guard must be of the same build, and an upgrade
+    // may have replaced the program's file since this process started.
     let is_own = pando_node_host::builds::own_path().is_ok_and(|own| own == options.program);
     tokio::process::Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() })
         .arg0(&options.program)
@@ -119,8 +121,9 @@ fn spawn_guard(
         .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
 }
 
-/// Raises the node's limit of open files, because each run takes two descriptors for its output. Call this after the
-/// guard has started, because the children inherit the guard's original limit.
+/// Raises the node's limit of open files, because each run takes two descriptors for its output. Call this only after
+/// the guard has started. The guard passes on the limit that it inherits to the children, and they should get the
+/// original one.
 fn raise_open_files() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };

@@ -19,8 +19,8 @@ use super::ports::{RunPorts, connect_to_loopback};
 use super::probe::{CheckResult, TAIL_BYTES, in_one_line};
 use super::proxy_header::ClientAddresses;
 
-/// The most bytes that a check reads of a body. It reads the body because servers log an error if a client leaves
-/// before the end.
+/// The most bytes that an HTTP check reads of a response body. It reads the body even after a good status, because
+/// servers log an error if a client leaves before the end.
 const BODY_BYTES: usize = 64 << 10;
 /// The time limit for reading a body. Only the status decides the result, so a slow or endless body is cut off.
 const BODY_LIMIT: Duration = Duration::from_millis(200);
@@ -54,8 +54,8 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
     Err(format!("got HTTP {status} from {address}{}{body}", if body.is_empty() { "" } else { ": " }))
 }
 
-/// Opens the connection for a check. For a port of the child itself, it connects in the same way as the child's service
-/// does.
+/// Opens the connection for a health check. It treats a port of the child like a connection through the child's service
+/// address does: it falls back from 127.0.0.1 to ::1, and sends a PROXY header if the child expects one.
 async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStream> {
     let mut stream = match host == "127.0.0.1" && ports.has(port) {
         true => connect_to_loopback(port).await?,

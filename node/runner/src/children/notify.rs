@@ -19,17 +19,19 @@ use tokio::time::{Instant, sleep};
 use super::probe::Prober;
 use crate::messages::RunReport;
 
-/// The most time that a child can add to its start or its stop.
+/// The most time that a child can add to its start or stop timeout by sending `EXTEND_TIMEOUT_USEC=`.
 pub const MAX_EXTENSION: Duration = Duration::from_secs(60 * 60);
-/// For this long a child that reloads or stops may fail its liveness check. It is systemd's default timeout.
+/// How long failed liveness checks are ignored after a child has sent `RELOADING=1` or `STOPPING=1`. The value is
+/// systemd's default timeout.
 const EXCUSED_FOR: Duration = Duration::from_secs(90);
-/// The pause after a request for more time. Each request causes a message to the guard, so their rate must be limited.
+/// The pause in reading notifications after an `EXTEND_TIMEOUT_USEC=`. Each of those causes a message to the guard, so
+/// the pause keeps a child from flooding it.
 const EXTENSION_PAUSE: Duration = Duration::from_millis(20);
 /// The most characters in a status text, which must fit into one cell of a table.
 const STATUS_CHARACTERS: usize = 200;
 /// The most bytes that are read of one notification.
 const NOTIFICATION_BYTES: usize = 4096;
-/// The most ancestors of a sender that are searched for the run's main process or reaper.
+/// The most parent processes that are followed to check whether the sender of a notification belongs to the run.
 const MAX_ANCESTORS: usize = 64;
 
 /// The state that results from all notifications of a run.
@@ -59,8 +61,8 @@ impl Notices {
         self.reloading_since.max(self.stopping_since).map(|since| since + EXCUSED_FOR).max(self.extended_until)
     }
 
-    /// Applies one notification, and returns the extension that it requests, if any. Unknown lines are ignored, as in
-    /// systemd.
+    /// Applies one notification, and returns the extra time that it requests with `EXTEND_TIMEOUT_USEC=`, if any.
+    /// Unknown lines are ignored, as in systemd.
     pub fn take(&mut self, text: &str, now: Instant) -> Option<Duration> {
         let mut extension = None;
         for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
@@ -93,7 +95,8 @@ impl Notices {
     }
 }
 
-/// A view of a run's [`Notices`]. The default is for a run without a socket, and never changes.
+/// Reads the state that a run has announced through its `$NOTIFY_SOCKET`. The default value is for a run without such a
+/// socket, and never changes.
 #[derive(Debug, Clone, Default)]
 pub struct NoticeWatch(Option<watch::Receiver<Notices>>);
 
@@ -166,8 +169,9 @@ impl NotifySocket {
             };
             match descends_from(sender.pid, [main, reaper]) {
                 Some(true) => {}
-                // A subprocess may exit before its notification is read, so its ancestors are unknown. It is trusted if
-                // it had the user of the child or of the node. From any other user, only `READY=1` counts.
+                // The sender or one of its ancestors has already exited, so it is unknown whether it belongs to the
+                // run. Trust it if it had the user of the child or of the node. From any other user, accept only
+                // `READY=1`.
                 None if has_user_of(&sender, main) => {}
                 None if text.lines().any(|line| line == "READY=1") => text = "READY=1".into(),
                 None | Some(false) => continue,
@@ -200,8 +204,8 @@ fn has_user_of(sender: &UCred, main: Pid) -> bool {
 
 fn receive(socket: &UnixDatagram) -> io::Result<(String, Option<UCred>)> {
     let mut bytes = [0; NOTIFICATION_BYTES];
-    // Received descriptors are closed unused. Closing also answers `BARRIER=1`, after all earlier notifications were
-    // handled.
+    // Descriptors that come with a notification are received and closed unused. That also implements `BARRIER=1`, whose
+    // sender waits for its descriptor to close as a sign that all earlier notifications were handled.
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1), ScmRights(8))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;

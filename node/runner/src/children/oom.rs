@@ -1,7 +1,7 @@
 //! Finds out which processes the kernel has killed for lack of memory.
 //!
-//! Only the kernel's log names the victim. The counters of the machine and of the node's cgroup also count other
-//! processes, so they prove nothing about a child.
+//! This reads the kernel's log, because only that names the killed process. The OOM counters of the machine and of the
+//! node's cgroup also count other processes, so they prove nothing about a child.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs::{self, File};
@@ -18,7 +18,8 @@ const RECORD_BYTES: usize = 8 << 10;
 pub struct KernelLog(File);
 
 impl KernelLog {
-    /// Returns `None` if this user may not read the log, or if the log uses the process ids of another namespace.
+    /// Opens the kernel's log at its end. Returns `None` if this user may not read it. Also returns `None` if the node
+    /// runs in a nested PID namespace, because the process ids in the log would not match its own.
     pub fn open() -> Option<Self> {
         if fs::metadata("/proc/self/ns/pid").ok()?.ino() != FIRST_PID_NAMESPACE {
             return None;
@@ -28,7 +29,8 @@ impl KernelLog {
         Some(Self(file))
     }
 
-    /// The processes that were killed since the last call. The kernel logs a kill before the victim has ended.
+    /// The ids of the processes that the kernel has killed for lack of memory since the last call. The kernel logs a
+    /// kill before the process ends, so a call after its exit does not miss it.
     pub fn new_victims(&mut self) -> Vec<u32> {
         let (mut victims, mut record) = (Vec::new(), [0; RECORD_BYTES]);
         loop {
@@ -43,7 +45,8 @@ impl KernelLog {
 }
 
 fn victim(record: &str) -> Option<u32> {
-    // Priority 3 is an error of the kernel itself. Programs cannot write records with this priority.
+    // Accept only records with priority 3, which are errors of the kernel itself. Programs cannot write such records,
+    // so they cannot fake a kill.
     let (_, text) = record.strip_prefix("3,")?.split_once(';')?;
     let (reason, process) = text.split_once(": Killed process ")?;
     let is_memory = reason.starts_with("Out of memory") || reason.starts_with("Memory cgroup out of memory");

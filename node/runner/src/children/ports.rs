@@ -25,11 +25,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::proxy_header::ClientAddresses;
 use super::traffic::{ConnectionTraffic, RunTraffic};
 
-/// How often the node asks the kernel for a free port. The kernel picks them at random, so all tries fail only if
-/// nearly all ports are taken.
+/// The most attempts to get a free port from the kernel that no other run has reserved. The kernel picks ports at
+/// random, so all attempts fail only if nearly all ports are taken.
 const OFFERS: usize = 100;
-/// The time limit for connecting to a child. Over loopback a connection opens at once, unless the child's backlog is
-/// full. The kernel would then try again only after a second, and another worker can take the client sooner.
+/// The time limit for connecting to a child. Over loopback a connection opens at once, unless the child's listen
+/// backlog is full. The kernel would then retry only after a second, so it is faster to give up and try another child
+/// of the pool.
 const ACCEPT_LIMIT: Duration = Duration::from_millis(100);
 
 /// The ports of one run.
@@ -42,8 +43,8 @@ pub struct RunPorts {
     traffic: Arc<RunTraffic>,
     reservations: Vec<UnixDatagram>,
     connections: TaskTracker,
-    /// Whether the run accepts connections. If the node is cut off, its routes may still name a run that has restarted
-    /// and is not ready yet.
+    /// Whether the run is ready, so that connections may be forwarded to it. The service's routing table alone does not
+    /// show that: on a node that is cut off, it may still list a run that has restarted and is not ready yet.
     is_ready: AtomicBool,
 }
 
@@ -65,8 +66,8 @@ impl RunPorts {
         Ok(ports)
     }
 
-    /// Chooses a free port, and leaves it unbound for the child. An abstract socket named after the port keeps all
-    /// nodes of this machine from choosing it again.
+    /// Chooses a free port, and leaves it unbound so that the child can bind it. To reserve the port, this binds an
+    /// abstract Unix socket that is named after it. Every node on this machine skips a port whose name is taken.
     fn reserve(&mut self) -> io::Result<u16> {
         for _ in 0..OFFERS {
             let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?.local_addr()?.port();
@@ -117,7 +118,8 @@ pub struct PortBoard {
 
 type ListeningRuns = OrdMap<Incarnation, (Pid, Arc<RunPorts>)>;
 
-/// A connection to a child. A stop of the child waits for this value to be dropped.
+/// A connection to a child. Before a child is stopped, the node waits a limited time for all these values to be
+/// dropped.
 #[derive(Debug)]
 pub struct ChildConnection {
     /// The socket to the child.
@@ -136,15 +138,17 @@ impl PortBoard {
         client: Option<ClientAddresses>,
     ) -> Option<ChildConnection> {
         let (main, ports) = self.runs().get(&run)?.clone();
-        // During a rolling update, an old worker may know its port under another name.
+        // Fall back to the port that the run's service uses. During a rolling update, a run of the old version may know
+        // that port under another name.
         let port = ports.number(Some(name)).or(ports.served)?;
-        // Count the connection before the check, so that a concurrent stop either waits for it or refuses it.
+        // Register the connection before checking whether the run still accepts any. A concurrent stop then either sees
+        // the connection and waits for it, or has closed the run so that the check fails.
         let open = ports.connections.token();
         if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
             return None;
         }
-        // A node with outdated routes sends no client addresses, and is refused. It tries again when it has newer
-        // routes.
+        // If the run expects a PROXY header, refuse a connection that comes without the client's addresses. The
+        // forwarding node then has outdated routes, and tries again when it has newer ones.
         let header = match ports.proxy_protocol(port) {
             Some(version) => client?.header(version),
             None => Vec::new(),
@@ -171,8 +175,10 @@ impl PortBoard {
         self.runs().remove(&run);
     }
 
-    /// Waits until the connections of a closed run have ended, for at most `limit`. If the run `is_alone`, no other
-    /// worker can take new clients, so this does not wait for idle connections.
+    /// Waits until the open connections of a stopping run have ended, for at most `limit`.
+    ///
+    /// `is_alone` means that no other child serves the same address, so new clients wait until this run is replaced.
+    /// The wait then also ends as soon as all connections are idle.
     pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration, is_alone: bool) {
         tokio::select! {
             () = self.hurry.cancelled() => {}
@@ -200,8 +206,9 @@ pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
     }
 }
 
-/// Whether SIGKILL is pending for a process. The kernel closes the sockets of a killed process only after it has freed
-/// its memory. Until then the sockets accept connections that never get an answer.
+/// Whether SIGKILL is pending for a process, in which case it should get no new connections. The kernel closes the
+/// sockets of a killed process only after it has freed its memory. Until then they accept connections that never get an
+/// answer.
 fn was_killed(process: Pid) -> bool {
     let pending = procfs::status(process, "ShdPnd:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
     pending.is_some_and(|mask| mask & (1 << (Signal::KILL.0 - 1)) != 0)

@@ -43,7 +43,8 @@ impl PreparingRuns {
         }
     }
 
-    /// Applies an order to the waiting runs. Returns the order unless it is a start that has to wait.
+    /// Applies an order to the runs that wait for the disk. For example, a stop cancels such a run. Returns the order
+    /// for further handling, unless it is a start that must itself wait for the disk.
     pub fn filter(&mut self, order: ChildOrder, events: &mut VecDeque<ChildEvent>) -> Option<ChildOrder> {
         let cancelled: Vec<_> = match &order {
             ChildOrder::Start(start) if self.needs_the_disk(start) => {

@@ -1,4 +1,5 @@
-//! Runs an `exec` probe, keeps the end of its output, and describes its failure.
+//! Runs a *probe*, which is the command of an `exec` health check. Keeps the end of its output, and describes its
+//! failure.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,16 +18,17 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ports::RunPorts;
 use crate::messages::{Reporter, RunReport};
 
-/// The number of bytes that are kept from the end of a probe's output. They become part of one line in `history`.
+/// The number of bytes that are kept of a health check's output. They become part of one line in `pando history`.
 pub const TAIL_BYTES: usize = 300;
 /// The default capacity of a pipe, so one read empties it.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// The result of a check. An error is the rest of a sentence that begins with "the check".
+/// The result of a health check. An error is the rest of a sentence that begins with "the check", such as "failed with
+/// exit code 1".
 pub type CheckResult = Result<(), String>;
 
-/// Starts the probes of one run through the table of runs. The table starts a probe only after the previous one is
-/// gone.
+/// Starts the health check commands (*probes*) of one run, by sending requests to the `RunTable`. That table starts a
+/// command only after the previous one is gone.
 #[derive(Clone)]
 pub struct Prober {
     /// The run.
@@ -35,12 +37,13 @@ pub struct Prober {
     pub reporter: Reporter,
     /// The ports of the run.
     pub ports: Arc<RunPorts>,
-    /// This lock serializes the checks of a run, so that the timeout of one check cannot kill the probe of another.
+    /// Lets only one check command of the run execute at a time. A timeout kills whichever command is running, so
+    /// without this lock it could kill that of another check.
     pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Prober {
-    /// Runs a command as a probe. After `limit`, the probe is killed together with its subprocesses.
+    /// Runs the command of a health check. After `limit`, the command is killed together with its subprocesses.
     pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
         let _turn = self.turn.lock().await;
         let (reply, mut answer) = oneshot::channel();
@@ -55,7 +58,8 @@ impl Prober {
         answer.unwrap_or_else(|_| Err("could not be started".into()))
     }
 
-    /// Sends a report to the table of runs. The report is dropped if the node is shutting down.
+    /// Sends a report about this run to the `RunTable`, which tracks all runs of the node. The report is dropped if the
+    /// node is shutting down.
     pub fn report(&self, report: RunReport) {
         _ = self.reporter.send((self.incarnation, report));
     }
@@ -63,7 +67,7 @@ impl Prober {
 
 /// A running probe.
 pub struct Probe {
-    /// The number of this probe among those of its run.
+    /// The sequence number of this check command among those of its run.
     pub number: u32,
     /// Receives the result.
     pub reply: oneshot::Sender<CheckResult>,
@@ -72,7 +76,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Returns the probe, and the descriptors for its standard output and standard error.
+    /// Prepares to collect the output of a check command. Also returns the descriptors to use as the command's standard
+    /// output and standard error.
     pub fn new(number: u32, reply: oneshot::Sender<CheckResult>) -> io::Result<(Self, Vec<OwnedFd>)> {
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
@@ -82,7 +87,8 @@ impl Probe {
         Ok((Self { number, reply, output, _reader: reader }, vec![write.try_clone()?, write]))
     }
 
-    /// Why the probe failed, as the rest of a sentence that begins with "the probe". `None` if it succeeded.
+    /// Why the check command failed, or `None` if it succeeded. The text is a sentence without its subject, such as
+    /// "did not finish in time".
     pub fn failure(&self, ending: &RunEnding) -> Option<String> {
         let how = match &ending.how {
             EndedHow::Code(0) => return None,
@@ -103,7 +109,7 @@ struct ProbeOutput {
 }
 
 impl ProbeOutput {
-    /// Keeps the pipe empty, so that a probe with much output does not block.
+    /// Keeps reading the output pipe, so that a check command with much output does not block.
     async fn follow(self: Arc<Self>) {
         while self.pipe.readable().await.is_ok() {
             match self.pipe.try_io(|| self.read()) {
@@ -123,9 +129,9 @@ impl ProbeOutput {
         Ok(length)
     }
 
-    /// The end of the output as one line. The probe must have ended.
+    /// The end of the check command's output, as one line. The command must have ended.
     fn last_lines(&self) -> String {
-        // The reading task may not have seen the last bytes yet.
+        // Read once more, because the background task may not have seen the last bytes in the pipe yet.
         _ = self.read();
         let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         let cut = if tail.len() == TAIL_BYTES { "…" } else { "" };

@@ -1,4 +1,4 @@
-//! The files of the log, through raft-log. Every function here may block on the disk.
+//! Reads and writes the files of the Raft log with the `raft-log` crate. Every function here may block on the disk.
 #![expect(clippy::disallowed_methods, reason = "runs at the start of a node, and then on the storage thread")]
 
 use std::fs::File;
@@ -50,7 +50,8 @@ pub(super) enum LogChange {
 }
 
 impl LogFiles {
-    /// Opens and checks the log. Also returns the incomplete ends that were cut off.
+    /// Opens and checks the log. Also returns where incomplete records, such as those that a crash leaves, were cut
+    /// off.
     pub(super) fn open(folder: &Path, options: &LogOptions) -> Result<(Self, Vec<Cut>), StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
         for file in damage::log_files(folder)? {
@@ -103,8 +104,8 @@ impl LogFiles {
         Ok(entries)
     }
 
-    /// Passes a commit index and a change to the flush thread. `flushed` is dropped if that fails, or if an earlier
-    /// write has failed.
+    /// Writes a commit index and a change, and asks raft-log's flush thread to sync them and then call `flushed`. If
+    /// this write fails before it reaches that thread, or an earlier write has failed, `flushed` is dropped instead.
     pub(super) fn write(&mut self, committed: Option<StoredLogId>, change: LogChange, flushed: Flushed) {
         if self.failed.is_none()
             && let Err(error) = self.change(committed, change).and_then(|()| self.log.flush(true, Some(flushed)))
@@ -124,8 +125,10 @@ impl LogFiles {
         StorageError::io("write the log in", &self.folder)(copy).into()
     }
 
-    /// Records a failure, and returns the first one. After a failed write, raft-log only reports that its flush thread
-    /// is gone. So this fetches the error with which that thread ended.
+    /// Records that a write has failed, and returns the first such error.
+    ///
+    /// After a failed write, raft-log only reports that its flush thread is gone. So unless `error` comes from the
+    /// operating system, this records the error with which that thread ended.
     fn fail(&mut self, error: io::Error) -> &io::Error {
         self.failed.get_or_insert_with(|| match damage::is_from_the_system(&error) {
             true => error,
@@ -166,9 +169,9 @@ impl LogFiles {
         Ok(())
     }
 
-    // A killed process may have left records that it wrote but did not sync. They now count as stored, so they must
-    // survive a power failure. Only the newest file needs a sync, because each older file was synced before the next
-    // one got its first record.
+    // Syncs the newest log file and the folder. A killed node may have left records that it wrote but did not sync.
+    // Raft treats them as stored after this start, so they must survive a power failure. Older files need no sync,
+    // because each was synced before the next one got its first record.
     fn sync_newest(&self) -> Result<(), StorageError> {
         let files = damage::log_files(&self.folder)?;
         if let Some(newest) = files.last() {
@@ -177,7 +180,8 @@ impl LogFiles {
         folder::sync(&self.folder).map_err(StorageError::io("sync the folder", &self.folder))
     }
 
-    // raft-log checks that the records are consecutive, but it does not notice if the oldest files are missing.
+    // Checks that the first and the last entry of the log can be read. raft-log itself checks that the records are
+    // consecutive, but it does not notice if the oldest files are missing.
     fn ensure_contiguous(&self) -> Result<(), StorageError> {
         let LogPositions { purged, last, .. } = self.positions();
         let first = next_index(purged.map(|id| id.index));
@@ -190,7 +194,8 @@ impl LogFiles {
         Ok(())
     }
 
-    // It is enough to check the newest entry, because a build never appends after an entry that it cannot read.
+    // Refuses a log that a newer build has written in a format that this build cannot read. Checking the newest entry
+    // is enough, because a build never appends after an entry that it cannot read.
     fn ensure_known_format(&self) -> Result<(), StorageError> {
         let last = self.positions().last.map_or(0, |id| id.index);
         let newest =
@@ -223,8 +228,8 @@ fn configuration(folder: &Path, options: &LogOptions) -> Result<raft_log::Config
     };
     let mut config = raft_log::Config::new(text);
     config.log_cache_capacity = Some(options.cache_bytes);
-    // The limit on bytes should decide, so the limit on items is high. Even a million empty entries take at most
-    // 128 MB.
+    // The cache should be limited by its bytes, so allow it a high number of entries. Even a million empty entries take
+    // at most 128 MB.
     config.log_cache_max_items = Some(1 << 20);
     config.wal.chunk_max_size = Some(options.file_bytes);
     config.wal.flush_batch_wait = Some(options.flush_window);

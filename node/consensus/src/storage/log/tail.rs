@@ -17,7 +17,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Adds entries, and forgets the oldest ones beyond `most` bytes.
+    /// Appends entries, and then drops the oldest ones until the rest takes at most `most` bytes.
     pub(super) fn extend(&mut self, entries: Vec<Entry>, most: usize) {
         for entry in entries {
             if self.entries.back().is_some_and(|last| last.log_id.index + 1 != entry.log_id.index) {

@@ -174,7 +174,7 @@ async fn long_log(folder: &Path) -> LogStore {
     log
 }
 
-/// Such a file remains if the disk becomes full just when the log begins a new file.
+/// If the disk becomes full just when the log begins a new file, that file ends inside its first record.
 #[tokio::test]
 async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let folder = tempfile::tempdir().unwrap();
@@ -189,7 +189,7 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let begun = fs::read(before).unwrap();
     let first = record_bounds(&begun)[1];
     for bytes in [0, 1, first - 1] {
-        // Opening the log has begun a new last file, so remove that first.
+        // The previous `open` has created a new last file. Remove it, so that the cut file can take its place.
         for newer in damage::log_files(folder.path()).unwrap().into_iter().filter(|path| path > before) {
             fs::remove_file(newer).unwrap();
         }
@@ -248,7 +248,7 @@ async fn entries_stream_through_all_files_and_say_where_one_is_missing() {
 async fn a_read_for_replication_is_bounded_in_bytes_and_never_empty() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
-    // The first five entries have about 300 KiB each. The sixth alone exceeds the limit of a read.
+    // The first five entries have about 300 KiB each. The sixth alone has more bytes than one read should return.
     let weights = [20_000, 20_000, 20_000, 20_000, 20_000, 120_000, 1];
     append(&mut log, (0u64..).zip(weights).map(|(index, weight)| entry(1, index, weight)).collect()).await;
     let mut next = 0;
@@ -416,13 +416,13 @@ async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     };
     let folder = tempfile::tempdir().unwrap();
     let file = small_log(folder.path()).await;
-    drop(open(folder.path()).unwrap()); // This loads the program's own code from the disk.
+    drop(open(folder.path()).unwrap()); // Loads the code of `open` now, so its pages are not counted below.
     let before = read_from_disk();
     drop(open(folder.path()).unwrap());
     let opened = read_from_disk();
     forget_cached(&file).unwrap();
     fs::read(&file).unwrap();
-    // A file system in memory has no disk to read from.
+    // If even this uncached read did not reach a disk, the file system is in memory, and the test can prove nothing.
     let has_disk = read_from_disk() > opened;
     assert!(opened > before || !has_disk, "{before:?} bytes before, and {opened:?} after");
 }

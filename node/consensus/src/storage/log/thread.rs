@@ -17,8 +17,8 @@ use crate::storage::wal::Flushed;
 /// The handle of the thread. Dropping it waits until the queue is done and the files are closed.
 #[derive(Debug)]
 pub(super) struct StorageThread {
-    /// The queue of the thread. It needs no capacity, because the log limits the bytes of queued appends, and all other
-    /// jobs are small or have a caller that waits for them.
+    /// The job queue of the storage thread. It is unbounded, but cannot grow far: the log store limits the bytes of
+    /// queued appends, and every other job is small or has a caller that waits for it.
     jobs: UnboundedSender<StorageJob>,
     thread: Option<JoinHandle<()>>,
     files: Arc<Mutex<LogFiles>>,
@@ -32,7 +32,8 @@ enum StorageJob {
     Close,
 }
 
-/// Times the syncs. The clock starts again with each answer, so that the wait for an earlier sync does not count twice.
+/// Measures how long the syncs of the log take, so that a slow disk is noticed. The measurement starts again whenever a
+/// sync finishes, so a queued sync is not charged for the time of those before it.
 #[derive(Debug, Default)]
 struct Syncs {
     unanswered: usize,
@@ -61,19 +62,20 @@ impl StorageThread {
         lock(&self.files)
     }
 
-    /// Queues a step. It is dropped if the thread has panicked.
+    /// Queues a closure to run on the storage thread. The closure is dropped if that thread has panicked.
     pub(super) fn queue(&self, step: impl FnOnce(&mut LogFiles) + Send + 'static) {
         _ = self.jobs.send(StorageJob::Do(Box::new(step)));
     }
 
-    /// Queues a step at once, and returns a future for its result.
+    /// Queues a closure for the storage thread, and returns a future for its result. The closure is queued even if the
+    /// future is not polled yet.
     pub(super) fn ask<T: Send + 'static, F: FnOnce(&LogFiles) -> io::Result<T> + Send + 'static>(
         &self,
         step: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F> {
         let (reply, result) = oneshot::channel();
         self.queue(move |files| {
-            // Skip the step if its caller has given up. Raft gives up many reads while the disk hangs.
+            // Skip the closure if nobody waits for its result any more. Raft abandons many reads while the disk hangs.
             if !reply.is_closed() {
                 _ = reply.send(step(files));
             }
@@ -136,8 +138,8 @@ fn work(files: &Mutex<LogFiles>, mut queue: UnboundedReceiver<StorageJob>) {
     }
 }
 
-/// Replaces the thread in a simulation. A change reaches the files only when its simulated sync ends, so a crash loses
-/// all unsynced changes.
+/// Does the work of the storage thread in a simulation. A change reaches the files only when its simulated sync ends,
+/// so a simulated crash loses all unsynced changes.
 async fn simulate(simulator: &dyn Simulator, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
     let mut jobs = Vec::new();
     while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
@@ -147,7 +149,8 @@ async fn simulate(simulator: &dyn Simulator, files: Arc<Mutex<LogFiles>>, mut qu
             match job {
                 StorageJob::Do(step) => step(&mut lock(&files)),
                 StorageJob::Write(committed, change, flushed) => {
-                    // The answer must not come from raft-log's own thread, which does not follow the simulated time.
+                    // Wait for the sync here, and then call `flushed` from this task. raft-log would call it from its
+                    // own thread, which does not follow the simulated time.
                     let (reply, result) = std::sync::mpsc::channel();
                     lock(&files).write(committed, change, Flushed::new(move |result| _ = reply.send(result)));
                     if let Ok(Some(result)) = result.recv() {

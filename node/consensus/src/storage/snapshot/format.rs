@@ -6,9 +6,12 @@
 //!   body     = kind (1) | header or footer by the codec, or (length (u32) | part by the codec) …
 //! ```
 //!
+//! The state is split into *parts*, such as one node or one message. A *section* is a block that holds consecutive
+//! parts. Snapshots are written and read piece by piece, and no buffer holds more than one section and one further
+//! part.
+//!
 //! Each checksum also covers the number of its block. So the reader notices damaged, lost, duplicated and reordered
-//! blocks, and a file that is too short or too long. Snapshots are written and read piece by piece, and no buffer holds
-//! more than one section and one further part.
+//! blocks, and a file that is too short or too long.
 
 use std::io::{self, Read, Write};
 
@@ -23,7 +26,8 @@ use crate::types::LogId;
 const MAGIC: [u8; 8] = *b"PANDOSN1";
 /// The last byte of the magic is the format's version, a digit.
 const MAGIC_VERSION: usize = MAGIC.len() - 1;
-/// The size of a full section, in bytes. A larger part gets a section of its own.
+/// The usual maximum size of a section, in bytes. A section is a checksummed block of the file that holds items of the
+/// state ([`Part`]). An item that is larger than this gets a section of its own.
 pub const SECTION_BYTES: usize = 1 << 20;
 /// The most bytes in the body of a block.
 const BLOCK_LIMIT: usize = SECTION_LIMIT + 64;
@@ -39,7 +43,7 @@ pub struct Header {
     pub applied: Option<LogId>,
     /// The members of the Raft group as of the last applied entry.
     pub membership: StoredMembership,
-    /// The version of the rules that the state follows.
+    /// The version of the state machine's logic (the *rules*) that the stored state uses.
     pub rules: u32,
 }
 
@@ -108,7 +112,7 @@ pub enum ReadError {
 
 /// Writes a whole snapshot, and returns its size in bytes.
 ///
-/// The error is [`io::ErrorKind::FileTooLarge`] if a single part exceeds [`SECTION_LIMIT`].
+/// The error is [`io::ErrorKind::FileTooLarge`] if one item of `parts` takes more than [`SECTION_LIMIT`] bytes.
 pub fn write(out: impl Write, header: &Header, parts: impl Iterator<Item = Part>) -> io::Result<u64> {
     let mut blocks = BlockWriter { out, number: 0, bytes: MAGIC.len() as u64 };
     blocks.out.write_all(&MAGIC)?;
@@ -130,7 +134,8 @@ fn write_sections<W: Write>(blocks: &mut BlockWriter<W>, mut parts: impl Iterato
         let length = u32::try_from(length).map_err(too_large)?;
         section[begins..begins + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         footer.parts += 1;
-        // If the new part makes this section too large, it begins the next section.
+        // If the item that was just encoded makes the block too large, write the block without it. The item then begins
+        // the next block.
         if begins > 1 && section.len() > SECTION_BYTES {
             footer.add_section(&section[..begins]);
             blocks.write(&section[..begins])?;
@@ -189,8 +194,8 @@ fn too_large(error: impl std::error::Error + Send + Sync + 'static) -> io::Error
     io::Error::new(io::ErrorKind::FileTooLarge, error)
 }
 
-/// Reads a snapshot part by part. The parts are known to be complete only after [`Self::next_part`] has returned
-/// `Ok(None)`.
+/// Reads the state from a snapshot, one item ([`Part`]) at a time. The snapshot is known to be complete only after
+/// [`Self::next_part`] has returned `Ok(None)`.
 pub struct Reader<I> {
     input: I,
     number: u64,
@@ -204,7 +209,7 @@ pub struct Reader<I> {
 }
 
 impl<I: Read> Reader<I> {
-    /// Reads the header, and returns it with a reader for the parts.
+    /// Reads the header, and returns it with a reader for the state that follows.
     pub fn open(input: I) -> Result<(Header, Self), ReadError> {
         let mut reader = Self {
             input,
@@ -235,9 +240,10 @@ impl<I: Read> Reader<I> {
         Ok((header, reader))
     }
 
-    /// Returns the next part. Returns `None` at the end, if the footer matches and no bytes follow it.
+    /// Returns the next item of the state. Returns `None` at the end of the file, if the totals in the footer match
+    /// what was read and no bytes follow the footer.
     ///
-    /// After an error, the caller must discard all earlier parts.
+    /// After an error, all items that were returned earlier must be discarded.
     pub fn next_part(&mut self) -> Result<Option<Part>, ReadError> {
         while self.position == self.section.len() {
             if self.is_whole {

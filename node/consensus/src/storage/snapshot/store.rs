@@ -19,8 +19,8 @@ use crate::storage::error::StorageError;
 const CURRENT: &str = "snapshot";
 const UNFINISHED_PREFIX: &str = "snapshot-";
 const UNFINISHED_SUFFIX: &str = ".tmp";
-/// A snapshot is synced after every this many bytes. Some file systems make a sync of the log wait for all earlier
-/// writes, even those to other files.
+/// A snapshot that is being written is synced after every this many bytes. Some file systems make a sync of the Raft
+/// log wait for all earlier writes, even those to other files. A large unsynced snapshot would thus stall the log.
 const SYNC_EVERY: usize = 1 << 20;
 /// The most bytes of a received snapshot. That is far more than the limits of a cluster's state allow, but it keeps a
 /// faulty sender from filling the disk.
@@ -35,7 +35,8 @@ pub struct SnapshotStore {
 #[derive(Debug)]
 struct Shared {
     folder: PathBuf,
-    /// The main thread takes this lock, so nobody holds it while waiting for the disk.
+    /// The current snapshot. The node's main thread takes this lock and must not block, so no thread may hold the lock
+    /// while it waits for the disk.
     current: Mutex<Option<Snapshot>>,
     /// Held while a snapshot becomes the current one.
     adopting: Mutex<()>,
@@ -50,8 +51,9 @@ impl SnapshotStore {
         // Check the snapshot before removing anything, so that a folder that this build cannot use stays unchanged.
         let current = open_current(&folder.join(CURRENT))?;
         remove_unfinished(folder)?;
-        // The previous process may have died between renaming a snapshot and syncing the folder. The rename must
-        // survive a power failure before any entries are purged from the log.
+        // Sync the folder, because the previous node process may have died between renaming a snapshot and syncing that
+        // rename. The log entries that the snapshot covers may be purged soon, so a power failure must not undo the
+        // rename.
         folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
         let folder = folder.to_owned();
         let current = Mutex::new(current);
@@ -63,7 +65,8 @@ impl SnapshotStore {
         self.lock().clone()
     }
 
-    /// Writes a snapshot of `cluster`, verifies it, and makes it the current one unless that is newer.
+    /// Writes a snapshot of `cluster` and verifies it. It becomes the current snapshot, unless the current one is as
+    /// new or newer.
     ///
     /// If the new snapshot cannot be written or verified, the current one stays.
     pub fn write(&self, header: &Header, cluster: &Cluster) -> Result<Snapshot, StorageError> {
@@ -210,7 +213,7 @@ impl Write for Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if !self.is_handed_over {
-            // If the file cannot be removed now, the next start removes it.
+            // If the file cannot be removed now, the next start of the node removes it.
             let _ = fs::remove_file(&self.path);
         }
     }
