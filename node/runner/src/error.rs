@@ -7,21 +7,22 @@ use std::time::Duration;
 use pando_node_host::disk::remedy;
 use pando_protocol::ids::SessionId;
 
-/// The reason why the runner ended without a shutdown.
+/// A fatal error that has ended the runner, the part of a node that starts and stops children.
 #[derive(Debug, thiserror::Error)]
 pub enum RunnerError {
     /// The guard died, and all its processes are gone.
     #[error("the guard has died: the children on this node could no longer be fenced, so all of them were killed")]
     GuardLost {
-        /// The sessions that are therefore known to be over.
+        /// The sessions of this node that have no processes left, now that all children are gone.
         over: Vec<SessionId>,
     },
-    /// The guard hung or missed a fence. The node has killed it, and all its processes are gone.
+    /// The guard hung, or did not kill the children when the lease ran out. The node has killed the guard, and all
+    /// children are gone.
     #[error("{silence}, so the children on this node were not fenced: all of them were killed")]
     GuardSilent {
         /// The failure of the guard.
         silence: Silence,
-        /// The sessions that are therefore known to be over.
+        /// The sessions of this node that have no processes left, now that all children are gone.
         over: Vec<SessionId>,
     },
     /// The guard failed, and its processes could not be killed in time.

@@ -56,16 +56,17 @@ pub struct NodeFiles {
     cache: FileFolder,
     downloads: Downloads,
     others: Option<(NodeName, Peers, Directory)>,
-    /// The locks for writing to the folders of children. A child always maps to the same lock, so two of its runs never
-    /// write to its folder at once.
+    /// The locks for writing to the folders of children. A hash of the folder's name selects the lock, so two runs of
+    /// one child never write to its folder at once.
     installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
     /// This lock lets only one file at a time be fetched from the voters, so that the workers of a pool do not all
     /// fetch the same file.
     fetching: Arc<Mutex<()>>,
-    /// The specs whose files are being fetched ahead, and the packages that are being fetched and unpacked.
+    /// The downloads in progress that fetch all files of a spec before a run needs them, by the checksum of the spec.
     preparing: SharedWork<Checksum>,
+    /// The archives and images that are being fetched and unpacked, by their target folder.
     unpacking: SharedWork<PathBuf>,
-    /// This lock lets only one package at a time be unpacked, so that the disk stays responsive for the Raft log.
+    /// This lock lets only one archive at a time be unpacked, so that the disk stays responsive for the Raft log.
     unpacking_turn: Arc<Mutex<()>>,
     /// Wakes the task that maintains the stored files, if one of them may be missing or no longer needed.
     pub changed: Arc<Notify>,
@@ -103,7 +104,7 @@ impl NodeFiles {
         DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropOnDiskThread::new)).await
     }
 
-    /// Answers another node, or this node's own api.
+    /// Answers a request to check, store, read or download files. It comes from another node or from this node's API.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn answer(&self, call: PeerFileCall) -> PeerFileAnswer {
         let stored = self.stored.clone();
@@ -151,16 +152,16 @@ impl NodeFiles {
         content.ok_or_else(|| format!("no voter that answers has the file {file}; apply its spec again to send it"))
     }
 
-    /// Makes sure that the own folder of a run has the files of its spec. `child` is that folder, relative to `work/`.
-    /// The text of an error becomes the cause of the failed start.
+    /// Installs the files that `spec` names in the run's folder. `child` is that folder, relative to `work/`. An error
+    /// is shown to the user as the reason why the run could not start.
     pub async fn install(
         &self,
         (path, run): (&Path, Incarnation),
         child: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
-        // Remove the single files of the previous spec first, because a package of the new spec may contain the same
-        // names.
+        // First remove the individual files that only the previous spec had. An archive of the new spec may contain
+        // files with the same names, which a later removal would delete.
         let known = spec.clone();
         if !spec.is_transitory() {
             self.in_folder(child, move |folder| folder.update_list(&known.files)).await?;
@@ -170,7 +171,8 @@ impl NodeFiles {
         let missing = self.in_folder(child, move |folder| Ok(folder.missing(&known.files))).await?;
         for file in missing {
             let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
-            // A damaged source is deleted when it is read, so the second try gets a new one.
+            // Try the copy twice. If the node's stored file is damaged, the first copy deletes it, and the second call
+            // of `source` fetches it again.
             if self.copy(child, &file, self.source(&file, &spec).await?).await.is_err() {
                 self.copy(child, &file, self.source(&file, &spec).await?).await?;
             }
@@ -239,7 +241,8 @@ impl NodeFiles {
         read.inspect_err(|_| self.changed.notify_one()).ok()
     }
 
-    /// Reads a file from the first voter that reports having it, so a dead voter causes no delay.
+    /// Fetches a file from the other voters. It asks all of them at once and reads from the first that has the file, so
+    /// a dead voter causes no delay.
     pub async fn read_elsewhere(&self, file: Checksum) -> Option<Bytes> {
         let (own, peers, directory) = self.others.as_ref()?;
         let has = &PeerCall::Files(PeerFileCall::Has([file].into()));
@@ -267,7 +270,8 @@ impl fmt::Debug for NodeFiles {
     }
 }
 
-/// Runs a step that may take minutes, and so must not occupy one of the few shared threads.
+/// Runs a blocking function on a new thread. It may take minutes, and so must not occupy one of the node's few shared
+/// disk threads.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
 async fn on_own_thread<T: Send + 'static>(
     step: impl FnOnce() -> Result<T, String> + Send + 'static,
@@ -285,7 +289,8 @@ async fn on_own_thread<T: Send + 'static>(
 pub const QUESTION_LIMIT: Duration = Duration::from_secs(2);
 /// The time limit for the transfer of a file between two nodes.
 pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
-/// A node answers after this time if its download is not finished. It is shorter than [`QUESTION_LIMIT`].
+/// If a node is asked to download a file, it waits at most this long before it answers that the download is not
+/// finished. This is shorter than [`QUESTION_LIMIT`], so the answer arrives before the request times out.
 const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
 /// A start fails if no voter supplies a file for this long. A voter can restart within that time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);

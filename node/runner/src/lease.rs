@@ -1,7 +1,8 @@
-//! Computes how long a runner may run children. This is pure arithmetic on the boot clock.
+//! Computes how long this node may run children. This is pure arithmetic on the boot clock.
 //!
-//! A lease counts from the time at which the runner *sent* the newest answered beat, or the request that was granted.
-//! The leader counts from the arrival. So the lease ends here before it ends for the leader, whatever the network does.
+//! The node renews its lease with numbered requests, called beats. It counts the lease from the time at which it *sent*
+//! the newest answered beat, or the request for the session. The leader counts from the arrival of that message. So the
+//! lease ends here before it ends for the leader, whatever the network does.
 
 pub mod loss;
 
@@ -10,49 +11,52 @@ use std::time::Duration;
 
 use pando_node_guard::{BootTime, FENCE_MARGIN};
 
-/// After the kill time, the guard has this long to report the fence. The guarantee that no child runs twice assumes
-/// that the guard is scheduled within 100 ms.
+/// The time that the guard has to report that it killed the children of an expiring lease, counted from when the kill
+/// was due. The guarantee that no child runs twice assumes that the guard is scheduled within 100 ms.
 pub(crate) const FENCE_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
-/// The most unanswered beats to remember. An answer to an older beat would come too late to renew the lease.
+/// The most unanswered requests for a lease renewal (beats) to remember. An answer to an older one would come too late
+/// to renew the lease.
 const MAX_UNANSWERED_BEATS: usize = 256;
-/// The peak age of a lease is remembered for this long, so that a metrics scrape once a minute sees every lease that
-/// nearly ran out.
+/// The longest time without a lease renewal is remembered for this long, so that a metrics scrape once a minute sees
+/// every lease that nearly ran out.
 const PEAK_AGE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The lease of one session.
 #[derive(Debug)]
 pub struct Lease {
     length: Duration,
-    /// The number and send time of each unanswered beat, oldest first.
+    /// The number and send time of each unanswered request to renew the lease, oldest first.
     sent: VecDeque<(u64, BootTime)>,
     next: u64,
-    /// The number and send time of the newest answered beat. Beat 0 is the request that was granted.
+    /// The number and send time of the newest renewal request that the leader has answered. Number 0 stands for the
+    /// request that opened the session.
     answered: (u64, BootTime),
-    /// The recent peak of the lease's age, and when it was measured.
+    /// The longest time that the lease has recently gone without a renewal, and when that was measured.
     peak_age: (Duration, BootTime),
-    /// When this node first noticed that the kill time had passed.
+    /// When this node first noticed that the guard's deadline for killing the children ([`Self::kill_at`]) had passed.
     kill_time_seen: Option<BootTime>,
 }
 
-/// A beat to be sent.
+/// The content of a beat, which is a request to renew the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SentBeat {
     /// The number of this beat.
     pub number: u64,
     /// The number of the newest answered beat.
     pub answered: u64,
-    /// The time since the newest answered beat was sent.
+    /// The time since this node sent the newest renewal request that the leader has answered.
     pub answered_age: Duration,
 }
 
 impl Lease {
-    /// The lease of a new session, whose request was first sent at `asked`.
+    /// Creates the lease of a new session. It counts from `asked`, when the node first sent its request for the
+    /// session.
     pub fn granted(length: Duration, asked: BootTime) -> Self {
         let peak_age = (Duration::ZERO, asked);
         Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), peak_age, kill_time_seen: None }
     }
 
-    /// Numbers a beat that the caller sends at `now`.
+    /// Records that a request to renew the lease (a beat) is sent at `now`, and returns its content.
     pub fn beat(&mut self, now: BootTime) -> SentBeat {
         debug_assert!(self.sent.back().is_none_or(|(_, sent)| *sent <= now), "the boot clock went back");
         let number = self.next;
@@ -69,7 +73,8 @@ impl Lease {
         SentBeat { number, answered, answered_age }
     }
 
-    /// Handles the answer to a beat. Returns the new end of the lease if the answer has extended it.
+    /// Handles the leader's answer to the renewal request with this number. Returns the new end of the lease if the
+    /// answer has extended it.
     pub fn answered(&mut self, number: u64) -> Option<BootTime> {
         let position = self.sent.iter().position(|(sent, _)| *sent == number)?;
         let (_, sent) = self.sent[position];
@@ -81,12 +86,13 @@ impl Lease {
         Some(self.end())
     }
 
-    /// The time since the newest answered beat was sent.
+    /// How much of the lease is used up: the time since this node sent the newest renewal request that was answered.
     pub fn age(&self, now: BootTime) -> Duration {
         now.since(self.answered.1)
     }
 
-    /// The longest gap between two beats since the newest answered one. A long gap shows that this node was paused.
+    /// The longest gap between two renewal requests since the newest answered one. The node sends them at a fixed
+    /// interval, so a long gap shows that the node itself was paused.
     pub fn longest_pause(&self, now: BootTime) -> Duration {
         let beats = || self.sent.iter().map(|(_, at)| *at);
         let pauses = std::iter::once(self.answered.1).chain(beats()).zip(beats().chain([now]));
@@ -98,7 +104,7 @@ impl Lease {
         self.answered.1.plus(self.length)
     }
 
-    /// The greatest [`Self::age`] at any beat of the last minute.
+    /// The longest time that the lease has gone without a renewal in the last minute.
     pub fn recent_peak_age(&self) -> Duration {
         self.peak_age.0
     }
@@ -113,9 +119,9 @@ impl Lease {
         self.end().minus(FENCE_MARGIN)
     }
 
-    /// Whether the guard should have reported its fence by now. That is the case if the lease is over, and this node
-    /// has waited for the report since it noticed the kill time. A node that was paused across the kill time must wait
-    /// first, because the report may still be unread.
+    /// Whether the guard is overdue with its report that it killed the children. That is the case if the lease is over,
+    /// and `FENCE_REPORT_TIMEOUT` has passed since this node noticed that the kill was due. The timeout counts from
+    /// that moment because a node that was paused may not have read the report yet.
     pub fn fence_is_missing(&mut self, now: BootTime) -> bool {
         if now < self.kill_at() {
             self.kill_time_seen = None;
@@ -125,7 +131,8 @@ impl Lease {
         self.is_over(now) && now.since(seen) >= FENCE_REPORT_TIMEOUT
     }
 
-    /// When the caller must next call [`Self::fence_is_missing`].
+    /// The next time at which [`Self::fence_is_missing`] must be called: first when the guard should kill the children,
+    /// and then at the end of the lease.
     pub fn next_check(&self, now: BootTime) -> BootTime {
         if now < self.kill_at() { self.kill_at() } else { self.end() }
     }

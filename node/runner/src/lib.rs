@@ -5,9 +5,9 @@
 //!          ── Granted, Answer, Desired ──►     ◄── started, ready, exited ──
 //! ```
 //!
-//! The runner does not decide what should run. It compares the desired state with the actual runs (`plan`), and starts
-//! or stops runs until they match. It holds one session at a time, and never acts under a session whose lease has
-//! ended.
+//! The runner does not decide what should run. The leader sends it the desired state, which lists the runs that this
+//! node should have. The runner compares that with the actual runs (`plan`), and starts or stops runs until they match.
+//! It holds one session at a time, and never acts under a session whose lease has ended.
 //!
 //! | Module | Subject |
 //! | --- | --- |

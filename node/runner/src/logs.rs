@@ -33,7 +33,7 @@ pub const LOG_FILE: &str = "output.log";
 pub const LOG_FILES: u32 = 3;
 /// The most bytes in one log file.
 pub const LOG_FILE_BYTES: u64 = 10 << 20;
-/// The most bytes in one record. A longer line is stored in several parts.
+/// The most bytes of a child's output line in one log record. A longer line is split into several records.
 pub const LINE_BYTES: usize = 16 << 10;
 
 /// The folder for a path below `root`. Each name in the path becomes one level of folders.

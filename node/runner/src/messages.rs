@@ -26,17 +26,19 @@ pub trait Processes: Send + 'static {
     /// Queues an order and returns at once. The result arrives as a [`ChildEvent`].
     fn order(&self, order: ChildOrder);
 
-    /// Makes all stops skip the wait for the connections of a service from now on. The runner calls this if a shutdown
-    /// has little time left.
+    /// From now on, stopping a child no longer waits for its open connections to drain. This is called if the node's
+    /// shutdown has little time left.
     fn hurry(&self) {}
 }
 
-/// An order from the session to the children. An order for a run that is unknown or has ended has no effect.
+/// An order from the session loop to the code that manages the child processes. An order for a run that is unknown or
+/// has ended has no effect.
 #[derive(Debug)]
 pub enum ChildOrder {
     /// Starts a run.
     Start(RunStart),
-    /// Gives a run a new spec, which differs only in keys that the process does not see.
+    /// Replaces the spec of a run without restarting it. The new spec differs only in settings that the node applies
+    /// from outside the process, such as health checks.
     Adapt(Incarnation, Arc<ProcessSpec>),
     /// Stops a run as its spec says: the stop signal, the grace period, then SIGKILL.
     Stop(Incarnation),
@@ -46,13 +48,15 @@ pub enum ChildOrder {
     Signal(Incarnation, Signal, SignalReply),
     /// Delivers messages to their workers.
     Deliver(Vec<Hand>),
-    /// Pauses or resumes reading from the workers, together with their timeouts. Workers that are stopping are still
-    /// read.
+    /// Pauses (`true`) or resumes reading results from the workers' sockets. Their timeouts pause too. The sockets of
+    /// workers that are stopping are still read.
     HoldWorkers(bool),
-    /// Lets a session run until this kill time. A session that is over stays over. The guard confirms with
-    /// [`FromGuard::Renewed`], but may skip a renewal that a later one has replaced.
+    /// Sets the time at which the guard kills the runs of this session, unless another renewal comes first. A session
+    /// that is over cannot be renewed. The guard confirms with [`FromGuard::Renewed`], but may confirm only the last of
+    /// several renewals.
     Renew(SessionId, BootTime),
-    /// Kills the runs of a session, except those that outlive it. [`FromGuard::Gone`] follows.
+    /// Kills the runs of a session, except those whose `on_disconnect` lets them continue. The guard answers with
+    /// [`FromGuard::Gone`] once they have ended.
     EndSession(SessionId),
     /// Sets the voters to which the guard reports the death of this node.
     SetVoters(Vec<VoterAddress>),
@@ -62,7 +66,7 @@ pub enum ChildOrder {
     PingGuard(u64),
     /// Kills a guard that does not answer. [`ChildEvent::GuardLost`] follows.
     KillGuard,
-    /// Stops all runs, and then ends the guard without an obituary.
+    /// Stops all runs, and then makes the guard exit without reporting this node to the voters as dead.
     Shutdown {
         /// The longest grace period that any run gets.
         grace: Duration,
@@ -76,10 +80,10 @@ pub enum ChildOrder {
 pub struct RunStart {
     /// The child.
     pub path: Path,
-    /// The run. It starts only if its number is above all that ran at this path before. With
-    /// `on_disconnect = "continue"`, the newest run may start again after its end.
+    /// The number of the run. The run starts only if it is higher than that of every earlier run of this child here. As
+    /// an exception, a child with `on_disconnect = "continue"` may restart under its newest number.
     pub incarnation: Incarnation,
-    /// The session that the run belongs to. It must have been renewed before.
+    /// The session that the run belongs to. A [`ChildOrder::Renew`] for that session must precede the start.
     pub session: SessionId,
     /// The spec of the run.
     pub spec: Arc<ProcessSpec>,
@@ -100,16 +104,18 @@ pub struct Signalled {
 /// An event of a run, a session or the guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChildEvent {
-    /// A run has started, is ready, or will never start. The cluster gets this observation.
+    /// A fact about a run that must be reported to the cluster, such as that it has started or is ready.
     Observed(Observation),
-    /// The run's worker has settled messages. This event always comes before the run's `Exited`.
+    /// A worker has reported results for messages, such as done or failed. This event always comes before the run's
+    /// `Exited`.
     Settled {
         /// The run.
         incarnation: Incarnation,
-        /// The settlements, in the order in which the worker sent them.
+        /// The result for each message, in the order in which the worker sent them.
         settlements: Vec<Settlement>,
     },
-    /// All processes and probes of the run are gone. Its output is read, and all results of its worker were reported.
+    /// The run has ended, and all its processes are gone, including health checks. Its output has been read, and if it
+    /// is a worker, all its results were reported.
     Exited {
         /// The child.
         path: Path,
@@ -117,20 +123,21 @@ pub enum ChildEvent {
         incarnation: Incarnation,
         /// How the run ended.
         exit: Exit,
-        /// The numbers of the deliveries that may have caused the exit.
+        /// The delivery numbers of the messages that the worker was handling and that may have caused the exit.
         started: Vec<u64>,
-        /// How long ago the tree ended. The backoff delay counts from then.
+        /// How long ago the run's processes ended. The backoff delay counts from then.
         age: Duration,
-        /// Whether a SIGTERM to all processes of the node would explain the exit.
+        /// Whether the exit may be due to a service manager that stops the node by sending SIGTERM to all its
+        /// processes.
         may_be_service_stop: bool,
     },
-    /// A message of the guard about itself or about a whole session. [`FromGuard::Gone`] follows the session's last
-    /// exit.
+    /// A message of the guard about itself or about a whole session. [`FromGuard::Gone`], which says that a session has
+    /// no processes left, comes after the `Exited` events of those processes.
     Guard(FromGuard),
     /// The guard died. This is the last event, and the node must exit.
     GuardLost {
-        /// Whether it is certain that no child is left. That requires that the reapers have ended, the sweep has
-        /// succeeded, and the node holds the lock again.
+        /// Whether it is certain that no child is left. That requires that the reapers have ended, that the search for
+        /// leftover processes has succeeded, and that the node holds the guard's lock file again.
         nothing_left: bool,
     },
 }
@@ -149,11 +156,11 @@ pub(crate) enum RunReport {
     Checked(Option<String>),
     /// The result of the repeated readiness check, as in [`Observation::Rechecked`].
     Rechecked(Option<String>),
-    /// The run requests this much time from now on, with `EXTEND_TIMEOUT_USEC=`.
+    /// The run has sent `EXTEND_TIMEOUT_USEC=` to ask for this much more time, counted from now.
     Extend(Duration),
-    /// A probe must run now. The channel receives its result.
+    /// This health check command must be started now. The channel receives its result.
     Probe(Command, oneshot::Sender<Result<(), String>>),
-    /// The running probe takes too long.
+    /// The running health check command must be killed, because it takes too long or is no longer needed.
     KillProbe,
     /// The output has been read to its end. These are the last lines of standard error.
     Drained(String),
@@ -167,9 +174,10 @@ pub(crate) enum RunReport {
     Settled(Vec<Settlement>),
     /// The worker must be killed.
     Kill(KillReason),
-    /// The worker was asked to stop. The stop signal may follow, with at most this grace period.
+    /// The worker was sent `stop` on its socket, so the stop signal may follow. The duration, if any, caps the grace
+    /// period.
     StopSent(Option<Duration>),
-    /// Every line of the worker has been read and reported.
+    /// Everything that the worker sent on its socket has been read and reported.
     Closed(Remains),
 }
 
@@ -193,15 +201,18 @@ pub enum KillReason {
     Closed,
 }
 
-/// The unsettled deliveries and the last refused line of a worker that has ended.
+/// What a worker left behind when it ended: the messages that it did not finish, and the last input from it that the
+/// node refused.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Remains {
-    /// The deliveries that the worker had started and not settled.
+    /// The delivery numbers of the messages that the worker had started to handle, but had not finished.
     pub started: Vec<u64>,
-    /// The started deliveries that are to blame, if the worker was killed for a [`KillReason`].
+    /// The delivery numbers of the messages that are to blame if the node killed the worker, such as those on which it
+    /// hung.
     pub blamed: Vec<u64>,
-    /// The deliveries that the worker had received but not started, if it had the capacity to start one.
+    /// The delivery numbers of the messages that the worker had received but not started, although it had the capacity
+    /// to start one.
     pub unstarted: Vec<u64>,
-    /// The last line that the node refused, and the reason.
+    /// The last invalid line that the worker sent on its socket, with the reason why the node refused it.
     pub refused: Option<String>,
 }

@@ -1,7 +1,8 @@
-//! Names the own folder of a run, and deletes it if it is temporary.
+//! Chooses the folder below `work/` that belongs to a run, and deletes it afterwards if it is temporary.
 //!
-//! A child of a spec keeps its folder. Spawned children and tasks get a new name each time, so their folders would fill
-//! the disk. Each of their runs therefore gets a temporary folder, which is deleted when the run ends.
+//! A child that a spec file declares uses the same folder for all its runs. Dynamic children and tasks get a new name
+//! each time, so their folders would fill the disk. Each of their runs therefore gets a temporary folder, which is
+//! deleted when the run ends.
 
 use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
@@ -24,7 +25,8 @@ pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {
 #[derive(Debug, Clone)]
 pub struct RunFolders {
     work: PathBuf,
-    /// One entry for each deletion that a restart may have to wait for.
+    /// The runs whose folders are being deleted. If such a run restarts with the same folder, it must wait for the
+    /// deletion.
     deleting: watch::Sender<Vec<Incarnation>>,
 }
 
@@ -43,8 +45,8 @@ impl RunFolders {
         if folders.is_empty() {
             return;
         }
-        // Only a child with `on_disconnect = "continue"` starts again with the same incarnation, and so with the same
-        // folder.
+        // Track the deletion only for a child with `on_disconnect = "continue"`. Only such a child can restart with the
+        // same incarnation, and so with the same folder, and must then wait until the deletion is done.
         let deleting = (spec.on_disconnect == OnDisconnect::Continue).then(|| self.deleting.clone());
         deleting.iter().for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
         DiskThreads::Bulk.detach(move || {

@@ -1,9 +1,9 @@
-//! Records on disk the sessions under which processes of this node may still run. The next node process can prove that
-//! these sessions are over once it holds the guard's lock and has swept, provided that it runs in the same
-//! [`ProcessScope`].
+//! Records on disk the sessions under which processes of this node may still run. After a restart, the node takes the
+//! guard's lock and kills any leftover processes. It can then tell the cluster that these sessions are over, provided
+//! that it runs in the same [`ProcessScope`] (boot, lock file, PID namespace and user) as before.
 //!
 //! The file has one line for each session. A line holds the session id, the scope, and `stopped` if a shutdown has
-//! stopped all children. Lines in an older format have no scope, and prove nothing.
+//! stopped all children. Lines in an older format have no scope, and are ignored.
 
 pub mod scope;
 
@@ -22,7 +22,8 @@ const FILE: &str = "sessions";
 /// The last field in the line of a session whose children were all stopped by a shutdown.
 const STOPPED: &str = "stopped";
 
-/// The recorded sessions. The runner changes them in memory, and keeps renewing its lease while they are saved.
+/// The list of sessions that this node stores on disk. It is changed in memory and saved in the background, so that a
+/// slow disk does not delay the renewal of the lease.
 #[derive(Debug)]
 pub struct SessionRecord {
     disk: Disk,
@@ -35,9 +36,9 @@ pub struct SessionRecord {
 }
 
 impl SessionRecord {
-    /// Reads the record. The caller must hold the guard's lock, and must have made sure that no process of an older
-    /// guard is left. Every session that began in the scope `here` is then over. Sessions from other scopes are left
-    /// out, so they end only with their lease.
+    /// Reads the sessions of earlier node processes from `folder`. Call it only while holding the guard's lock, after
+    /// killing any leftover processes. That shows that the sessions which began in the environment `here` are over.
+    /// Sessions from elsewhere, as in a copied data folder, are left out, so the cluster waits for their leases.
     ///
     /// An invalid line is left out too. It was being written when the machine stopped, so no run started under that
     /// session.
@@ -87,16 +88,17 @@ impl SessionRecord {
         self.disk.folder().join(FILE)
     }
 
-    /// Adds a session. No run may start or be adopted under it until the record [is saved](Self::is_saved). Older
-    /// sessions are forgotten unless they are in `left`.
+    /// Adds a session. No run may start under it, or move to it from an older session, until the record
+    /// [is saved](Self::is_saved). Older sessions are forgotten, except for those in `left`, which may still have
+    /// processes.
     pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) {
         self.sessions.retain(|(older, _)| left.contains(older));
         self.sessions.push((session, false));
         self.is_changed = true;
     }
 
-    /// Notes that all children were stopped under the session that the node held when it was asked to shut down. If no
-    /// leader receives that report, as when a whole cluster stops, the next node process sends it.
+    /// Records that an orderly shutdown has stopped all children of the session `held`. The next node process passes
+    /// this on to the cluster, in case no leader heard of the shutdown, as when the whole cluster stops.
     pub fn stop(&mut self, held: SessionId) {
         self.sessions.iter_mut().for_each(|(session, is_stopped)| *is_stopped |= *session == held);
         self.is_changed = true;
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
     use crate::record::scope::tests::example_scope;
 
-    /// The sessions that a new node process on this folder can prove to be over.
+    /// The recorded sessions that a node would report as over if it restarted with this data folder.
     fn found(folder: &Path) -> Vec<SessionId> {
         taken(folder).1.sessions()
     }

@@ -1,4 +1,5 @@
-//! The runner's main loop and its session state. The runner either asks for a session or holds one.
+//! The main loop of the runner, the part of a node that starts and stops children. It either asks the cluster for a
+//! session or holds one.
 //!
 //! ```text
 //!   Asking ── a session is granted ──► Held ── starts and stops processes
@@ -76,10 +77,10 @@ pub struct Facts {
     pub pid: u32,
 }
 
-/// The beat interval and the lease length of a runner.
+/// How often a node renews its lease, and how long the lease lasts.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseTimes {
-    /// The time between two beats.
+    /// The time between two requests to renew the lease.
     pub beat: Duration,
     /// The length of a lease.
     pub lease: Duration,
@@ -94,10 +95,10 @@ pub struct Runner<P: Processes> {
     processes: P,
     record: SessionRecord,
     state: SessionState,
-    /// The sessions that are over, but whose processes the guard has not reported gone yet. Runs that survive a
-    /// disconnect do not count.
+    /// The sessions that are over, but whose processes the guard has not reported gone yet. Runs whose `on_disconnect`
+    /// lets them outlive their session do not keep it in this set.
     lingering: BTreeSet<SessionId>,
-    /// The runs that have survived the last session, while the runner has no session.
+    /// While the node has no session, the runs that have outlived the last one because of their `on_disconnect`.
     survivors: SurvivingRuns,
     guard: GuardWatch,
     requests: mpsc::Receiver<SignalRequest>,
@@ -109,11 +110,12 @@ pub struct Runner<P: Processes> {
     left_under: Option<SessionId>,
     /// The reason of the last refusal of a session, so that it is logged only once.
     refusal: Option<String>,
-    /// The newest session that this node has ever begun. Session ids grow, so a higher id was never begun.
+    /// The newest session that this node has ever used. Session ids only grow, so no process can have started under a
+    /// higher id.
     newest_begun: Option<SessionId>,
     /// The number of leases that this process has lost, by reason.
     losses: LeaseLosses,
-    /// Whether the lease was renewed since the last beat.
+    /// Whether the leader has renewed the lease since the node sent its last renewal request.
     was_renewed: bool,
 }
 
@@ -131,19 +133,23 @@ struct HeldSession {
     outbox: Outbox,
     /// The deliveries to the workers of this node, and their results.
     mail: SessionMail,
-    /// The surviving runs of older sessions, until the leader confirms that they now belong to this session.
+    /// The runs that this session takes over from older sessions, which they outlived. This is `None` once the leader
+    /// has confirmed the takeover.
     adoption: Option<Adoption>,
-    /// The newest desired state. It is stored only during an adoption, after which the runner acts on it again.
+    /// The leader's newest list of what should run here. It is stored only while this session takes over runs from an
+    /// older one, and is applied again once the cluster has confirmed that takeover.
     newest: Option<Desired>,
-    /// Whether the log shows that this session was begun. Until then, no run with `"keep"` or `stop_after` starts. If
-    /// the lease ended first, the cluster would assume that the run never started, and would replace it.
+    /// Whether the Raft log has a report from this session, which shows that the node uses it. Until then, no run with
+    /// `on_disconnect = "keep"` or `stop_after` starts. If the lease ended before such a report, the cluster would
+    /// assume that the run never started, and would start a second copy.
     is_known: bool,
     leader: Option<NodeName>,
     /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
-    /// If no answer arrives for this long, the leader may have changed.
+    /// If no renewal of the lease arrives for this long, the node assumes that the leader may have changed.
     leader_timeout: Duration,
-    /// The last [`RunnerWord::Holds`] that was sent to all voters.
+    /// The last [`RunnerWord::Holds`] that was sent to all voters. It names this session and the newest mailbox
+    /// delivery that the node has received.
     last_holds: Option<RunnerWord>,
     leaving: Option<ShutdownProgress>,
 }
@@ -168,8 +174,8 @@ impl HeldSession {
     }
 }
 
-/// The runner suspects a change of leader after this many unanswered beats, or after a quarter of the lease if that is
-/// shorter.
+/// The node suspects a change of leader after this many renewal intervals without an answer, or after a quarter of the
+/// lease if that is shorter.
 const UNANSWERED: u32 = 3;
 
 /// An event that wakes the main loop.
@@ -188,8 +194,8 @@ pub struct Feeds {
     pub voter_events: mpsc::Receiver<VoterEvent>,
     /// The events of children and of the guard.
     pub children: mpsc::Receiver<ChildEvent>,
-    /// This token is cancelled as soon as the node is asked to shut down. `stop` follows once the node has handed over
-    /// its leadership.
+    /// This token is cancelled as soon as the node is asked to shut down. The token `stop` is cancelled later, after
+    /// the node has handed over its Raft leadership, if it was the leader.
     pub stop_requested: CancellationToken,
     /// This token is cancelled when the runner must begin to stop its children.
     pub stop: CancellationToken,
@@ -234,8 +240,8 @@ impl<P: Processes> Runner<P> {
         (runner, handle)
     }
 
-    /// Runs until the shutdown is complete, or until the guard is lost. After an error the node must exit, because
-    /// nothing could fence its children.
+    /// Runs the main loop until the shutdown is complete, or until a fatal error such as the loss of the guard. After
+    /// an error the node must exit, because it can no longer guarantee that its children end with its lease.
     pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
         let LeaseTimes { beat, lease } = self.times;
         self.processes.order(ChildOrder::SendToGuard(ToGuard::Pace { lease, beat }));
@@ -268,8 +274,8 @@ impl<P: Processes> Runner<P> {
             let checked_at = self.processes.now();
             self.end_lease();
             let lease_before = self.lease_end();
-            // The signal that stops the node may have ended this child too. The cluster must learn of the shutdown
-            // before the exit.
+            // If the node was asked to shut down, report that before this exit. The signal that stops the node may have
+            // ended the child too, and the cluster would otherwise count a crash.
             let is_exit = matches!(input, RunnerInput::Child(Some(ChildEvent::Exited { .. })));
             if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
                 self.leave();
@@ -298,7 +304,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// The time of the next timer: a beat, a check of the lease or the fence, a delayed report or a start.
+    /// When the main loop must wake up next: to renew the lease, to check the lease or the guard, to send a delayed
+    /// report, or to start a run.
     fn wake(&self, beat_at: Instant) -> Instant {
         let now = self.processes.now();
         let SessionState::Held(session) = &self.state else {
@@ -322,10 +329,11 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Checks the lease after an input was handled, and before any run starts. `before` is its end before that input.
+    /// Asserts in debug builds that the lease is still valid after the main loop has handled an input. `before` is the
+    /// end of the lease before that input.
     ///
-    /// The process may be paused at any moment, so the lease is only known to have been running at `checked_at`. The
-    /// guard refuses a start that arrives too late.
+    /// The lease is compared with `checked_at`, when the loop last checked it, because this process may have been
+    /// paused since then. That is safe, because the guard refuses a start that arrives too late.
     fn assert_lease_is_valid(&self, checked_at: BootTime, before: Option<BootTime>) {
         let Some(end) = self.lease_end() else { return };
         debug_assert!(checked_at < end, "the runner must not act under a session whose lease has ended");
@@ -340,7 +348,7 @@ impl<P: Processes> Runner<P> {
         matches!(&self.state, SessionState::Held(session) if session.id == id)
     }
 
-    /// The runs of the current session, or the surviving runs if there is no session.
+    /// The runs of the current session. Without a session, these are the runs that have outlived the last one.
     fn runs(&mut self) -> &mut SessionRuns {
         match &mut self.state {
             SessionState::Held(session) => &mut session.runs,

@@ -1,4 +1,5 @@
-//! Holds the input and the output of attached tasks, between their pipes and their clients.
+//! Buffers the input and output of attached tasks. These are one-off processes whose standard streams are connected to
+//! a client.
 //!
 //! ```text
 //!   client ── Write, Close ──► pipe ──► task ──► pipes ──► capture ──► log
@@ -22,14 +23,14 @@ use tokio::net::unix::pipe::Sender;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The longest time that a client's request waits for the task.
+/// The longest time that a client's request waits for the task to produce output or to accept input.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The task is slowed down if this many bytes of its output are queued.
 const QUEUED_BYTES: usize = 2 * CHUNK_BYTES;
-/// The size limit of the queue after the task has ended. The queue then also takes the rest of the two pipes, each of
-/// which can be enlarged to 1 MiB.
+/// The most bytes of output that are queued for a client after its task has ended. It exceeds [`QUEUED_BYTES`] because
+/// the queue must then also take what is left in the two pipes, each of which can hold up to 1 MiB.
 const LAST_BYTES: usize = QUEUED_BYTES + (3 << 20);
-/// The memory that a piece of output takes in addition to its bytes.
+/// The memory that each queued chunk of a task's output takes in addition to its bytes.
 const PIECE_OVERHEAD: usize = 64;
 
 /// A shared list of the streams of the attached tasks on this node. Clones refer to the same list.
@@ -164,7 +165,8 @@ impl AttachedOutput {
         let may_go_on = |queue: &OutputQueue| queue.bytes < QUEUED_BYTES || queue.has_run_ended;
         _ = self.0.output.subscribe().wait_for(may_go_on).await;
         self.0.output.send_modify(|queue| {
-            // Only a process outside the run can write this much after the run has ended.
+            // Mark the output as incomplete, and queue no more of it. The queue grows this large only if the run has
+            // ended and a process outside it keeps writing to its pipes.
             if queue.bytes >= LAST_BYTES {
                 queue.is_complete = Some(false);
             }

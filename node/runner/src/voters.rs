@@ -7,10 +7,10 @@
 //!          ──► [newest delivery]        ══ Mail ════╝
 //! ```
 //!
-//! Each stream has its own queue, and is read and written concurrently. So a beat is delayed neither by a flood of
-//! messages from the leader nor by messages that the leader does not read. If the session stream or the mail stream
-//! ends, for example after a timeout, only that stream is opened again, and the lease is not affected. If the lease
-//! stream ends, the other two end with it.
+//! Each stream has its own queue, and is read and written concurrently. So a request to renew the lease (a beat) is
+//! delayed neither by a flood of messages from the leader nor by messages that the leader does not read. If the session
+//! stream or the mail stream ends, for example after a timeout, only that stream is opened again, and the lease is not
+//! affected. If the lease stream ends, the other two end with it.
 //!
 //! The directory lists the voters. A new voter gets streams, and a removed voter loses them. Learners get streams too,
 //! so that a thousand runners are already connected when a learner becomes a voter. The runners connect at random
@@ -49,26 +49,28 @@ use tokio_util::sync::CancellationToken;
 use self::assignments::{Assignments, share_specs};
 use self::routes::Route;
 
-/// The most observations that may wait for one voter.
+/// The most reports and session requests that may be queued for one voter.
 const MESSAGES_WAITING: usize = 4_096;
-/// The most beats, or `Holds` messages, that may wait for one voter. Few are enough, because the next one replaces a
-/// lost one.
+/// The capacity of a voter's queues for lease renewal requests and for `Holds` messages. It can be small, because each
+/// such message supersedes the previous one, so dropping one does no harm.
 const BEATS_WAITING: usize = 8;
 /// The most messages from all voters that may wait for the runner.
 const EVENTS_WAITING: usize = 1_024;
-/// A message with more bytes than this is decoded on another thread, because it would delay the beats.
+/// A voter's message with more bytes than this is decoded on another thread, so that it does not delay the renewal of
+/// the lease.
 const READ_IN_PLACE: usize = 32 << 10;
-/// A voter counts as unreachable if its connection has acknowledged no packet during this many beats.
+/// A voter counts as unreachable once this many lease renewal requests were sent to it without its connection
+/// acknowledging any packet.
 const UNREACHABLE_AFTER: u32 = 2;
 /// The pause before dialling a voter again after a working connection has ended. The voter has probably just restarted,
 /// or is about to.
 const REDIAL: Duration = Duration::from_millis(100);
-/// The longest pause between failed dials. The pause doubles after each failure, and stays below half of the lease for
-/// a LAN.
+/// The longest pause between failed attempts to connect to a voter. The pause doubles after each failure up to this
+/// value, which is less than half of the default lease.
 const LONGEST_REDIAL: Duration = Duration::from_millis(800);
 
-/// Only one in this many failed dials is followed by a search for a detour, because an unreachable voter is usually
-/// dead.
+/// If a voter cannot be reached directly, the node looks for a route through another voter after one in this many
+/// failed attempts. It does not look every time, because an unreachable voter is usually dead.
 const DETOUR_EVERY: u32 = 4;
 
 /// The node warns once if it cannot connect to a voter for this long. A restart of the voter usually takes less.
@@ -81,8 +83,8 @@ pub enum VoterEvent {
     Connected(NodeName),
     /// A message from the voter.
     Message(NodeName, LeaderWord),
-    /// The desired state has changed. The event also carries the whole new state, in case the runner has not acted on
-    /// the previous one.
+    /// The leader has sent changes to its list of what should run on this node. The event also carries the whole new
+    /// list, in case the node has not acted on the previous one.
     Changed(NodeName, DesiredChanges, Assignments),
 }
 
@@ -95,7 +97,8 @@ struct VoterSender {
     lease: mpsc::Sender<RunnerWord>,
     session: mpsc::Sender<RunnerWord>,
     mail: mpsc::Sender<RunnerWord>,
-    /// The number of beats for this voter since its connection last acknowledged a packet.
+    /// The number of lease renewal requests that were queued for this voter since its connection last acknowledged a
+    /// packet.
     unacknowledged: Arc<AtomicU32>,
 }
 
@@ -165,7 +168,8 @@ impl Voters {
         Self { senders: watch::channel(senders).1, directory: None, window: None }
     }
 
-    /// Asks the leader to hold back deliveries while this node has this many bytes of unsettled messages.
+    /// Sets a limit that the node announces to the leader: it should pause deliveries while the unfinished messages on
+    /// this node take this many bytes.
     pub fn with_window(self, bytes: u64) -> Self {
         Self { window: Some(bytes), ..self }
     }
@@ -182,14 +186,14 @@ impl Voters {
         }
     }
 
-    /// The voters whose session queue is empty. All earlier observations for them were either sent or dropped.
+    /// The voters for which no report is waiting in the send queue. All earlier reports for them were sent or dropped.
     pub fn idle(&self) -> Vec<NodeName> {
         let senders = self.senders.borrow();
         let idle = senders.iter().filter(|(_, sender)| sender.session.capacity() == sender.session.max_capacity());
         idle.map(|(voter, _)| voter.clone()).collect()
     }
 
-    /// The voters that the last beats did not reach, and the number of all voters.
+    /// Returns the voters that the latest lease renewal requests did not reach, and the total number of voters.
     pub fn unreachable(&self) -> (Vec<NodeName>, usize) {
         let senders = self.senders.borrow().clone();
         let mut voters: Vec<NodeName> = match &self.directory {
@@ -218,13 +222,13 @@ impl Voters {
     }
 }
 
-/// The voter in the same process as the runner. Beats reach it without the network, which saves an idle leader a fifth
-/// of its packets.
+/// The voter that runs in this same process. Lease renewal requests reach it by a function call instead of the network,
+/// which saves an idle leader a fifth of its packets.
 #[derive(Clone)]
 pub struct OwnVoter {
     /// The name of this node.
     pub name: NodeName,
-    /// Passes a beat to the voter, together with the channel for the answer.
+    /// Passes a lease renewal request to the local voter, together with the channel for the answer.
     pub beat: Arc<dyn Fn(RunnerWord, mpsc::Sender<LeaderWord>) + Send + Sync>,
 }
 
@@ -342,9 +346,9 @@ struct VoterLink {
     dial: Duration,
     events: mpsc::Sender<VoterEvent>,
     unacknowledged: Arc<AtomicU32>,
-    /// Signals that beats are no longer acknowledged.
+    /// Is notified when the connection to this voter stops acknowledging the lease renewal requests.
     silence: Notify,
-    /// Signals that a beat was sent to this voter.
+    /// Is notified whenever a lease renewal request was sent to this voter.
     beats: Notify,
 }
 
@@ -391,7 +395,8 @@ impl VoterLink {
         }
     }
 
-    /// Runs the streams, and moves them to another route whenever that is better.
+    /// Runs the streams to this voter. They move to an indirect route through another voter if the direct link fails,
+    /// and back when it works again.
     async fn on_best_route(&self, mut route: Route, mut lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
         loop {
             (route, lease) = tokio::select! {
@@ -403,8 +408,8 @@ impl VoterLink {
         }
     }
 
-    /// Sends and receives messages until the lease stream ends, or until one of the other streams cannot be opened
-    /// again.
+    /// Exchanges messages with this voter on three streams: for lease renewals, for the session and for mail. Returns
+    /// when the lease stream ends, or when one of the other two ends and cannot be reopened.
     async fn streams(&self, route: &Route, lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
         let note_reach = self.watch_beats(self.first_hop(route).await?);
         let _in_use = match route {
@@ -418,8 +423,8 @@ impl VoterLink {
                 None => self.carry(lease, &mut queued.lease, note_reach).await,
             }
         };
-        // The other streams open concurrently with the beats. On a detour they may need a handshake, and the lease
-        // cannot wait for that.
+        // Open the session and mail streams while lease renewals are already being sent. On a route through another
+        // voter, opening them may need a handshake, and the lease cannot wait for that.
         let others = async {
             let (session, mail) =
                 tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
@@ -437,8 +442,8 @@ impl VoterLink {
         }
     }
 
-    /// Passes beats to the voter in this process, in place of the lease stream. This ends together with the other
-    /// streams, so a runner that cannot receive desired states cannot renew its lease either.
+    /// Passes lease renewal requests directly to the voter in this process, in place of a network stream. This future
+    /// is dropped if the other streams to that voter fail, so a node that cannot receive orders cannot renew its lease.
     async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
         let (answer, mut answers) = mpsc::channel(BEATS_WAITING);
         loop {
@@ -454,8 +459,8 @@ impl VoterLink {
         }
     }
 
-    /// Sends and receives messages on one stream, and opens a new stream whenever it ends. Returns if that fails or the
-    /// queue is closed.
+    /// Exchanges messages with the voter on one stream, and opens a new stream whenever that one ends. Returns if
+    /// opening fails or if the channel `queued` is closed.
     async fn maintain_stream(
         &self,
         route: &Route,

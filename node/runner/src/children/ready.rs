@@ -1,4 +1,5 @@
-//! Finds out when a run is ready: by a probe, or by `READY=1` on its notify socket.
+//! Finds out when a run is ready. Depending on its spec, the node repeats a command or a network check until that
+//! succeeds, or waits for `READY=1` on the run's `sd_notify` socket.
 
 use std::future::pending;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use super::notify::{MAX_EXTENSION, NoticeWatch};
 use super::probe::{CheckResult, Prober};
 use crate::messages::RunReport;
 
-/// The default timeout of one probe, as a number of intervals and as a minimum. A probe that hangs must not use up the
-/// run's whole time to become ready.
+/// By default, a single readiness check times out after this many check intervals, but no sooner than
+/// `LEAST_PROBE_LIMIT`. Without a timeout, one hanging check would use up the run's whole time to become ready.
 const PROBE_INTERVALS: u32 = 10;
 const LEAST_PROBE_LIMIT: Duration = Duration::from_secs(1);
 
-/// Reports that the run is ready, or that its time is up.
+/// Waits until the run is ready or its readiness timeout expires, and reports which of the two happened.
 pub async fn await_readiness(ready: Ready, options: ReadyOptions, prober: Prober, notices: NoticeWatch) {
     let (Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within }) = ready else { return };
     let mut failure = None;
@@ -57,7 +58,8 @@ async fn until_ready(
     }
 }
 
-/// Repeats the check of a ready run if its spec says so, and reports each change. Runs until it is dropped.
+/// Repeats the readiness check of a run that is already ready, if its spec asks for that. Sends a report whenever the
+/// run becomes unready or ready again. This future runs until it is dropped.
 pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prober) {
     let Some(recheck) = options.recheck else { return };
     let mut failed = 0_u32;

@@ -42,7 +42,8 @@ impl Reloads {
         self.in_progress.insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
     }
 
-    /// Cancels the installation for a run that ends, so that its files do not replace those of its successor.
+    /// Cancels the installation of files for a run that is ending. Otherwise it could overwrite the files of the
+    /// child's next run, which uses the same folder.
     pub fn cancel(&mut self, run: Incarnation) {
         self.in_progress.remove(&run).iter().for_each(AbortHandle::abort);
     }

@@ -27,25 +27,27 @@ use super::usage::UsageMeter;
 use crate::messages::{KillReason, Remains, Reporter, RunReport};
 use crate::worker::WorkerHandle;
 
-/// If a service manager signals all processes of a node, the signals arrive within this time of each other.
+/// A service manager such as systemd may send SIGTERM to the node and to all its children at once. This is the longest
+/// expected time between the first and the last of those signals.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
-/// Like [`SIGNAL_SPREAD`], but for a run that exits with 0. It is shorter, because most such programs have received no
-/// signal.
+/// How long the report of an exit with code 0 is delayed, in case a SIGTERM caused the exit and the node is about to
+/// get one too. It is shorter than [`SIGNAL_SPREAD`], because most such programs have simply finished.
 const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
 
-/// The state of a run, from its start order until its processes and its probe are gone and its output is read.
+/// The state of a run on this node. It exists from the order to start until all processes of the run, including those
+/// of its health checks, are gone and its output has been read.
 pub struct LocalRun {
     /// The child.
     pub path: Path,
     /// The spec of the run.
     pub spec: Arc<ProcessSpec>,
-    /// The environment, folder and confinement of the run and of its probes.
+    /// The environment, folder, user and limits with which the run and its health check commands start.
     pub setup: RunSetup,
     /// The ports of the run.
     pub ports: Arc<RunPorts>,
     /// The task that waits for the run's open connections before the run is stopped.
     pub draining: Option<AbortOnDropHandle<()>>,
-    /// The notify socket, until the task that reads it takes it.
+    /// The run's `sd_notify` socket. It moves to the task in `listener` when the process has started.
     pub notify: Option<NotifySocket>,
     /// The main process, or `None` until it has started.
     pub process: Option<MainProcess>,
@@ -59,17 +61,18 @@ pub struct LocalRun {
     listener: Option<AbortOnDropHandle<()>>,
     notices: NoticeWatch,
     shown: Option<BoardEntry>,
-    /// Keeps the run's secret for the node socket valid.
+    /// The registration of the secret with which the run authenticates on the node's socket. Dropping it revokes the
+    /// secret.
     pub secret: Option<SecretEntry>,
     /// During a stop, the time beyond which the run cannot extend its grace period.
     pub latest_kill: Option<Instant>,
-    /// A probe that waits until the previous one is gone.
+    /// A health check command that starts once the previous one has ended, and the channel for its result.
     pub next_probe: Option<(Command, oneshot::Sender<CheckResult>)>,
-    /// The number of probes that were started.
+    /// The number of health check commands that were started for this run.
     pub probes: u32,
-    /// The probe that is running.
+    /// The health check command that is running.
     pub probe: Option<Probe>,
-    /// Why the last probe failed.
+    /// Why the last health check failed.
     pub probe_failure: Option<String>,
     /// Whether the kernel has logged that it killed the main process for lack of memory.
     pub is_oom_victim: bool,
@@ -81,11 +84,13 @@ pub struct LocalRun {
     pub stopping: bool,
     /// The connection to the worker, if the run has a mailbox.
     pub worker: Option<WorkerHandle>,
-    /// The readiness that the worker has declared, until it is reported to the session.
+    /// The settings that the worker sent when it declared itself ready. They wait here until the cluster can be
+    /// notified.
     pub worker_ready: Option<Readiness>,
-    /// The reason for which the worker's connection had the run killed.
+    /// The reason why this node killed the worker, for example because it hung on a message.
     pub verdict: Option<KillReason>,
-    /// The deliveries that the worker left unsettled. This is set once all its lines are handled.
+    /// The messages that the worker left unfinished. This is set once the node has read everything from the worker's
+    /// socket.
     pub remains: Option<Remains>,
     /// Dropping this tells the task that captures the output that all processes are gone.
     pub output: Option<oneshot::Sender<()>>,
@@ -151,7 +156,8 @@ impl LocalRun {
         }
     }
 
-    /// Starts to read the run's notifications, and adds the run to the board.
+    /// Starts to read the run's `sd_notify` socket. Also adds the run to `board`, the shared list from which the rest
+    /// of the node reads the ports, status and resource usage of runs.
     pub fn begin_watching(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
         let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
         let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
@@ -190,7 +196,8 @@ impl LocalRun {
         };
     }
 
-    /// Notes that the guard has sent the stop signal, because the run has reached its `stop_after`.
+    /// Marks the run as stopping after the guard has sent it the stop signal. The guard does that if the lease was not
+    /// renewed for as long as the spec's `stop_after`.
     pub fn note_stop_by_guard(&mut self) {
         self.stopping = true;
         self.checks = None;
@@ -218,9 +225,9 @@ impl LocalRun {
         Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone(), turn: Arc::default() }
     }
 
-    /// How long to wait before the exit is reported. If a SIGTERM from outside may have ended the run, the node's own
-    /// SIGTERM may be about to arrive. The cluster must learn of the shutdown before the exit. Crashes are never
-    /// delayed.
+    /// How long to delay the report of this exit, or `None` to report it at once. A service manager that stops the node
+    /// may send SIGTERM to the run slightly earlier than to the node. The delay lets the node report its shutdown
+    /// first, so that the cluster does not count the exit as a crash.
     pub fn report_delay(&self, ending: &RunEnding) -> Option<Duration> {
         if self.stopping || self.terminated_by_operator || ending.killed {
             return None;
@@ -235,7 +242,7 @@ impl LocalRun {
     /// How long the main process ran.
     pub fn ran(&self, ending: &RunEnding, at: Instant) -> Duration {
         match (&ending.how, ending.ran, self.process) {
-            // If the reaper was lost, the guard does not know the duration.
+            // The reaper measures the run time. If the reaper died, compute the time from the start instead.
             (EndedHow::ReaperLost | EndedHow::Signal(_), Duration::ZERO, Some(process)) => {
                 at.saturating_duration_since(process.started)
             }
@@ -254,13 +261,15 @@ impl LocalRun {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }
 
-    /// The numbers of the deliveries that may have caused the run's end.
+    /// The delivery numbers of the messages that may have caused the worker's exit. These are all messages that it was
+    /// handling, or only those to blame if the node killed it, for example for a hang.
     pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
         let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
         if self.was_killed_for_verdict(ending) { blamed } else { started }
     }
 
-    /// How the run ended, in the form that the cluster gets.
+    /// Converts the guard's report of the run's end into the cause that is reported to the cluster. If this node killed
+    /// the run, the reason for the kill replaces the signal.
     pub fn how(&self, ending: RunEnding) -> ExitHow {
         if let Some(verdict) = self.verdict.as_ref().filter(|_| self.was_killed_for_verdict(&ending)) {
             return match verdict {

@@ -1,5 +1,5 @@
-//! The secrets by which the node socket recognizes runs. They exist only in memory, and a secret becomes invalid when
-//! its run ends.
+//! Each run gets a random secret, with which it authenticates its requests on the node's local socket. The secrets
+//! exist only in memory, and a secret becomes invalid when its run ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,8 +10,8 @@ use pando_protocol::token::TokenHash;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// The most connections that one run may have to the node socket. A process needs only one, so this allows for many
-/// subprocesses.
+/// The most connections that one run may have to the node's local socket. A process needs only one, so this allows for
+/// many subprocesses.
 pub const CONNECTIONS_OF_A_RUN: usize = 256;
 
 /// A shared list of the runs that may use the node socket. Clones refer to the same list.
@@ -23,8 +23,8 @@ pub struct SecretBoard(Arc<Mutex<BTreeMap<TokenHash, KnownRun>>>);
 pub struct KnownRun {
     /// The child.
     pub path: Path,
-    /// The path under which the run sends requests and gets their replies. The workers of a pool share the pool's path,
-    /// so that one worker can repeat the request of another.
+    /// The sender path of the run's requests to mailboxes, under which it also gets the replies. All workers of a pool
+    /// use the pool's path, so that one worker can retry a request that another one has sent.
     pub asks_as: Path,
     /// The permits for the connections that the run may still open.
     pub connections: Arc<Semaphore>,
@@ -39,7 +39,7 @@ impl SecretBoard {
         self.runs().get(&hash).cloned()
     }
 
-    /// Makes a secret for a run. It is valid until the entry is dropped.
+    /// Creates the secret with which a run authenticates to this node. It is valid until the returned entry is dropped.
     pub(super) fn issue(&self, path: &Path, spec: &ProcessSpec) -> (String, SecretEntry) {
         let secret = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
         let pool = path.parent().filter(|_| path.index().is_some() && spec.parameters().is_none());

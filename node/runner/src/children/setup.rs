@@ -13,7 +13,7 @@ use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
 use crate::own_folder;
 
-/// The environment, folder and confinement that a run and its probes start with.
+/// The environment, folder, user and limits with which a run and its health check commands start.
 #[derive(Debug, Clone)]
 pub struct RunSetup {
     incarnation: Incarnation,
@@ -94,12 +94,12 @@ impl RunSetup {
         self.outlives != Outlives::Never
     }
 
-    /// The start order for the child itself, or for one of its probes. A probe gets the same environment and folder as
-    /// the child.
+    /// Builds the guard's order to start `command` in the run's environment and folder. `probe` is 0 for the child
+    /// itself, and otherwise the number of a health check.
     pub fn order(&self, probe: u32, command: &Command) -> StartOrder {
         let mut confinement = self.confinement.clone();
-        // A probe runs outside the child's limits. It must neither use them up nor fail because the child has reached
-        // them.
+        // A health check runs outside the child's cgroup and resource limits. It must neither use up the child's
+        // resources nor fail because the child has used them up.
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }

@@ -48,8 +48,8 @@ pub struct RunTable {
     pub folders: RunFolders,
     cgroups: Cgroups,
     logs: LogWriter,
-    /// When old logs were last removed. It begins as the creation time of the table, because at first the table does
-    /// not know which children run here.
+    /// When old logs were last removed. At first this is the creation time of the table, which postpones the first
+    /// removal until the table knows which children run here and still need their logs.
     old_logs: Instant,
     report: Reporter,
     board: RunBoard,
@@ -58,11 +58,12 @@ pub struct RunTable {
     holds_workers: watch::Sender<bool>,
     runs: BTreeMap<Incarnation, LocalRun>,
     memory_of_paths: BTreeMap<Path, PathMemory>,
-    /// The sessions that the guard has reported gone, until that event is passed on.
+    /// The sessions whose processes the guard has reported gone. Each waits here until the exits of all its runs have
+    /// been added to `events`.
     gone: BTreeSet<SessionId>,
     stopping: bool,
     kernel_log: Option<KernelLog>,
-    /// The events that the session has not received yet.
+    /// The starts, exits and other events that wait to be passed to the node's session loop.
     pub events: VecDeque<ChildEvent>,
 }
 
@@ -75,8 +76,9 @@ struct PathMemory {
 }
 
 impl PathMemory {
-    /// Whether the entry must stay. A path from a spec is remembered for as long as its logs are kept. Children on
-    /// demand are numerous, so they are forgotten sooner.
+    /// Whether to keep remembering this path. After its last run has ended, the path is remembered for as long as its
+    /// logs are kept. Tasks and dynamic children get new names all the time, so their paths are forgotten after an
+    /// hour.
     fn is_needed(&self, now: Instant) -> bool {
         let kept_for = if self.is_on_demand { OLD_LOGS_EVERY } else { LOGS_KEPT_FOR };
         self.ended.is_none_or(|at| now.duration_since(at) < kept_for)
@@ -125,7 +127,7 @@ impl RunTable {
         self.events.clear();
     }
 
-    /// Orders a start. A run with a mailbox needs its socket.
+    /// Queues the guard's order to start a run. `socket` is required if the run is a worker with a mailbox.
     pub fn start(&mut self, start: RunStart, socket: Option<WorkerSocket>, outbox: &mut GuardQueue) {
         let RunStart { path, incarnation, session, spec } = start;
         let newest = self.memory_of_paths.get(&path).map(|memory| memory.newest).unwrap_or_default();
@@ -141,7 +143,8 @@ impl RunTable {
         let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
         self.memory_of_paths.insert(path.clone(), memory);
         self.forget_old_paths();
-        // Read the kernel's log now, because the new process may get the id of an earlier OOM victim.
+        // Match the pending OOM kills in the kernel's log to runs now. The new process may reuse the PID of an earlier
+        // victim, and would later be mistaken for it.
         self.note_oom_victims();
         if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
             self.note_end(&path, incarnation, &spec);
@@ -158,7 +161,8 @@ impl RunTable {
         socket: Option<WorkerSocket>,
         outbox: &mut GuardQueue,
     ) -> Result<(), String> {
-        // The sockets, pipes and tasks of a run must not live on the lease thread.
+        // Register the run's sockets, pipes and tasks with the runtime for ordinary work, so that they cannot delay the
+        // thread that renews the lease.
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
         let ports = RunPorts::assign(path, spec)?;
@@ -206,8 +210,8 @@ impl RunTable {
         Ok(())
     }
 
-    /// Forgets the paths that ended long ago, and removes their logs. Only a start adds a path, so each start calls
-    /// this.
+    /// Forgets the paths whose last run ended long ago, and removes their logs, at most once an hour. It is called at
+    /// each start of a run, because only starts add paths.
     fn forget_old_paths(&mut self) {
         let now = Instant::now();
         if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
@@ -230,7 +234,8 @@ impl RunTable {
         output
     }
 
-    /// Gives a run a new spec, which differs from the old one only in keys that the process does not see.
+    /// Replaces the spec of a run without restarting it. The new spec may differ only in settings that the node applies
+    /// from outside the process, such as health checks.
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
@@ -248,7 +253,8 @@ impl RunTable {
         };
         run.spec = spec;
         if has_new_check {
-            // Kill the old probe, which may hang. Also withdraw any failure that the old check has reported.
+            // The spec has changed the health check, so withdraw any failure that the old check has reported. Then kill
+            // the old check's command, which may hang, and start the new check.
             if run.checks.take().is_some() && run.ready_at.is_some() {
                 let verdicts = [
                     had_liveness.then_some(RunReport::Checked(None)),
@@ -300,10 +306,11 @@ impl RunTable {
         self.holds_workers.send_replace(holds);
     }
 
-    /// Orders a stop. `most` limits the grace period. A worker gets a `stop` line before the stop signal.
+    /// Begins to stop a run. If `most` is set, it caps the grace period before SIGKILL. A worker gets a `stop` message
+    /// on its socket before the stop signal.
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        // The checks end. The notify socket stays open, because the child may still send `STOPPING=1`.
+        // Cancel the health checks. The `sd_notify` socket stays open, because the child may still send `STOPPING=1`.
         run.checks = None;
         run.draining = None;
         if run.ports.close() && most.is_none() && !run.stopping {
@@ -420,7 +427,8 @@ impl RunTable {
         );
         let at = Instant::now();
         run.process = Some(MainProcess { pid, reaper, started: at });
-        // A worker reports its readiness itself.
+        // With `Ready::Started`, a run is ready as soon as it has started. A worker is the exception, because it
+        // declares on its socket when it is ready.
         let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
         self.events.push_back(ChildEvent::Observed(Observation::Started {
@@ -498,15 +506,15 @@ impl RunTable {
     fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
         let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
-            // If the run is being killed, the probe fails because of that. The failure of the previous probe is more
-            // useful then.
+            // If the run is being killed because it was not ready in time, the kill also makes this health check fail.
+            // Keep the error of the previous check then, which says why the run was not ready.
             let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
             if let Some(ending) = ending {
                 let failure = probe.failure(ending);
                 if !is_cut_short {
                     owner.probe_failure.clone_from(&failure);
                 }
-                // The task that asked for the probe may have been cancelled.
+                // The send fails if the task that requested this health check was cancelled.
                 _ = probe.reply.send(failure.map_or(Ok(()), Err));
             }
             if let Some((command, reply)) = owner.next_probe.take() {
@@ -516,8 +524,8 @@ impl RunTable {
         self.finish(run.incarnation);
     }
 
-    /// Reports that a session is gone, but only after the exits of all its runs. An exit is delayed until the run's
-    /// output is read.
+    /// Passes on the guard's reports that all processes of a session are gone. Each report is held back until the exits
+    /// of that session's runs were passed on, which happens only after their output has been read.
     fn publish_gone_sessions(&mut self) {
         let runs = &self.runs;
         let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.survives_disconnect();
@@ -557,7 +565,7 @@ impl RunTable {
                     outbox.push_small(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
                 }
             }
-            // The check that asked for this probe has been replaced.
+            // Nobody waits for the result of this health check any more, so do not start its command.
             RunReport::Probe(_, reply) if reply.is_closed() => {}
             RunReport::Probe(command, reply) if run.probe.is_some() => run.next_probe = Some((command, reply)),
             RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
@@ -623,8 +631,8 @@ impl RunTable {
         }
     }
 
-    /// Reports the exit of a run once its processes and its probe are gone, and its output and its worker's lines are
-    /// read.
+    /// Reports the exit of a run and forgets the run, if nothing of it is pending. All its processes, including a
+    /// running health check, must be gone, and its output and its worker socket must be read to the end.
     fn finish(&mut self, incarnation: Incarnation) {
         let Some(run) = self.runs.get(&incarnation) else { return };
         if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {

@@ -32,8 +32,9 @@ impl Default for RunTraffic {
 }
 
 impl RunTraffic {
-    /// Returns when no client waits for an answer, and no byte has moved for a fifth of `drain`. The time depends on
-    /// `drain` because an answer may pause, and a long `drain` shows that the user expects long answers.
+    /// Returns when the run's connections are idle: no client waits for an answer, and no byte has moved for a fifth of
+    /// the drain timeout `drain` (at least 1 s). An answer may pause midway, and a user who sets a long timeout
+    /// probably expects longer pauses.
     pub async fn until_idle(&self, drain: Duration) {
         let quiet = QUIET.max(drain / 5);
         let last = || self.began + Duration::from_millis(self.last.load(Ordering::SeqCst));
@@ -47,7 +48,7 @@ impl RunTraffic {
     }
 }
 
-/// The traffic of one connection to a child. Only one task may report to it.
+/// Tracks whether one connection to a child is busy. Its updates are not atomic, so only one task may call its methods.
 #[derive(Debug, Default)]
 pub struct ConnectionTraffic {
     run: Arc<RunTraffic>,

@@ -13,7 +13,8 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::Pid;
 use tokio::time::Instant;
 
-/// A measurement is reused for this long. CPU time has steps of 10 ms, so a shorter interval would be inexact.
+/// A measurement of a run's resource usage is reused for this long. The kernel counts CPU time in steps of 10 ms, so a
+/// CPU percentage over a shorter interval would be inexact.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
 /// The measurements of one run.
@@ -22,7 +23,7 @@ pub struct UsageMeter {
     cgroup: Option<RunCgroup>,
     reaper: Pid,
     limits: ResourceLimits,
-    /// The last measurement and its time, or the time of the start.
+    /// The time and the result of the last measurement. Before the first one, it holds the run's start time and `None`.
     last: Mutex<(Instant, Option<ResourceUsage>)>,
 }
 
@@ -51,7 +52,7 @@ impl UsageMeter {
     }
 }
 
-/// All processes of the machine by their parent. They are read at the first use.
+/// All processes of the machine, grouped by the PID of their parent. `/proc` is read once, at the first use.
 #[derive(Default)]
 pub struct ProcessTable(OnceCell<HashMap<Option<Pid>, Vec<Stat>>>);
 

@@ -29,10 +29,11 @@ const WHITEOUT: &[u8] = b".wh.";
 /// In an image layer, an entry with this name deletes everything that the lower layers have in its folder.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 
-/// Unpacks archives into one folder. The limits on size and entries apply to all of them together.
+/// Unpacks archives into one folder. `MAX_BYTES` and `MAX_ENTRIES` limit the total of all these archives.
 pub(super) struct Unpacker {
     writer: FolderWriter,
-    /// Whether the archives are layers, with owners, all permission bits and deletions.
+    /// Whether the archives are layers of a container image. Layers keep their owners and all permission bits, and can
+    /// delete files of lower layers.
     has_layers: bool,
     /// The paths that the current layer has written.
     of_layer: BTreeSet<PathBuf>,
@@ -128,8 +129,9 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Checks an entry and returns the path to write it to. Returns `None` for the top folder, and for a whiteout,
-    /// whose deletion this function carries out.
+    /// Checks an archive entry and returns the path to write it to. Returns `None` if there is nothing to write: for
+    /// the archive's top folder, and for a whiteout (an entry of an image layer that deletes files of lower layers).
+    /// This function carries out that deletion.
     fn admit(&mut self, name: &Path) -> io::Result<Option<PathBuf>> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::live::LiveRun;
 
-/// The child and the name of the file for each waiting run.
+/// For each run that waits for a download, the path of its child and the name of the file.
 type WaitingRuns = BTreeMap<Incarnation, (Path, String)>;
 
 /// A shared list of the runs that wait for a download. Clones refer to the same list.

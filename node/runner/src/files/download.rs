@@ -32,7 +32,8 @@ impl Downloads {
         Self { cache, in_progress: SharedWork::default(), turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// Returns when the file is in the cache. If the caller gives up, the download continues.
+    /// Downloads a file into the node's cache unless it is there already. The download continues if this future is
+    /// dropped.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn finish(&self, file: &ChildFile, headers: CheckHeaders) -> Result<(), String> {
         let cache = self.cache.clone();

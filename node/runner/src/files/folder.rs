@@ -18,15 +18,16 @@ const CACHE_BYTES: u64 = 4 << 30;
 const IN_USE: Duration = Duration::from_secs(60);
 /// A half-written file of this age was left by a crash.
 const ABANDONED: Duration = Duration::from_secs(60 * 60);
-/// The disk space that files must leave free, or a tenth of the disk if that is less. A voter exits if it cannot write
-/// its log.
+/// The disk space that stored and cached files must leave free, or a tenth of the disk if that is less. They share the
+/// disk with the Raft log, and a voter exits if it cannot write that log.
 const RESERVE: u64 = 256 << 20;
 
 /// A folder of files that are named by their checksums. The modification time of a file says when it was last used.
 #[derive(Debug, Clone)]
 pub struct FileFolder {
     path: PathBuf,
-    /// The size of a cache. It is `None` for a folder that must not drop files by itself.
+    /// The size in bytes above which the least recently used files are deleted. If it is `None`, there is no such
+    /// limit.
     capacity: Option<u64>,
 }
 
@@ -82,7 +83,7 @@ impl FileFolder {
         File::open(self.path_of(file)).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
     }
 
-    /// Deletes a file if it has not been used for this long, and returns whether it did.
+    /// Deletes a file if it has not been used for `time`, and returns whether it did.
     pub fn remove_unused(&self, file: Checksum, time: Duration) -> bool {
         remove_older(&self.path_of(file), time)
     }

@@ -16,10 +16,11 @@ use super::archive::Unpacker;
 
 /// The most bytes in one of the JSON files of an image.
 const MAX_JSON: u64 = 4 << 20;
-/// The greatest depth of nested indexes.
+/// The greatest depth to which the indexes of an OCI image (lists of images or of further indexes) may be nested.
 const MAX_INDEXES: usize = 4;
 
-/// The files of one image in its archive. `manifest.json` of `docker save` has this form.
+/// The paths of an image's configuration and layers in its archive. Each entry in the `manifest.json` of `docker save`
+/// has this form.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ImageFiles {

@@ -26,7 +26,7 @@ pub(super) struct ChildFolder {
     work: PathBuf,
     /// The child's folder relative to `work`, with a leading slash.
     child: String,
-    /// The folder with one list for each child. A list names the files of the child's last start.
+    /// The folder that holds one text file for each child, which lists the files that were last installed for it.
     lists: PathBuf,
 }
 
@@ -104,7 +104,7 @@ impl ChildFolder {
         Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
     }
 
-    /// Creates the child's folder, and returns a writer for installing packages in it.
+    /// Creates the child's folder, and returns a writer for copying unpacked archives into it.
     pub fn writer(&self) -> io::Result<FolderWriter> {
         self.parent("", true).map(|(folder, _)| FolderWriter::of_child(folder))
     }

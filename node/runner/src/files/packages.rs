@@ -1,4 +1,5 @@
-//! Gets packages and images onto a node, and into the folders of its children.
+//! Fetches and unpacks packages, which are the archives and container images that a spec names, and copies the content
+//! of the archives into the folders of children.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use super::unpacked::{self, unpacked_folder};
 use super::{NodeFiles, on_own_thread};
 
 impl NodeFiles {
-    /// Gets all files of a spec onto this node before a run needs them. If the caller gives up, the work continues.
+    /// Fetches all files of a spec to this node before a run needs them. The work continues if this future is dropped.
     pub(super) async fn prepare(&self, spec: Arc<ProcessSpec>) -> Result<(), String> {
         let files = self.clone();
         let key = Checksum::of(&codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default());
@@ -29,7 +30,8 @@ impl NodeFiles {
         self.preparing.finish(key, work).await
     }
 
-    /// Makes sure that a run has its image, and that its own folder has its packages.
+    /// Makes sure that the run's container image is unpacked on this node, and that the content of the spec's archives
+    /// is in the run's folder `child`.
     pub(super) async fn install_packages(
         &self,
         (path, run): (&Path, Incarnation),
@@ -61,7 +63,8 @@ impl NodeFiles {
         self.in_folder(child, install).await
     }
 
-    /// Returns when this node has a package unpacked. Children that need the same one share the work.
+    /// Fetches and unpacks an archive or image, unless this node has done so already. Concurrent calls for the same one
+    /// share the work.
     async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
         let files = self.clone();
         let package = package.clone();
@@ -90,7 +93,7 @@ impl NodeFiles {
     }
 }
 
-/// The name of a package in status and error messages.
+/// The name by which status and error messages refer to an archive or image.
 fn name_of(package: &Package) -> &str {
     match package.kind {
         PackageKind::Image => "image",

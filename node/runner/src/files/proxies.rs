@@ -8,8 +8,8 @@ use ureq::{Proxy, ProxyProtocol};
 /// Looks up a variable of the environment.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The proxy for a URL, or `None` for a direct connection. An error never quotes the variable, which may hold a
-/// password.
+/// Chooses the proxy for a URL from environment variables such as `https_proxy`, or returns `None` for a direct
+/// connection. An error never quotes a variable's value, which may hold a password.
 pub fn proxy_for(url: &Uri, variables: Variables<'_>) -> Result<Option<Proxy>, String> {
     let first_set = |names: &[&'static str]| {
         names.iter().find_map(|name| Some((*name, variables(name).filter(|value| !value.trim().is_empty())?)))

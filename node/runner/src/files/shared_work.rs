@@ -1,4 +1,5 @@
-//! Runs a long operation once for all callers that need it at the same time. The operation continues if they give up.
+//! Runs a long operation, such as a download, once for all tasks that need it at the same time. The operation continues
+//! even if all of them stop waiting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,8 +33,8 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
             Pool::Work.handle().spawn(async move {
                 let result = work.await;
                 if result.is_err() {
-                    // Keep the failure for a while. A client that polls must see it instead of starting the operation
-                    // again.
+                    // Publish the error, but leave the operation in the map for a while. A client that polls for the
+                    // result then sees the error, instead of starting the operation again.
                     report.send_replace(Some(result.clone()));
                     tokio::time::sleep(QUESTION_LIMIT).await;
                 }

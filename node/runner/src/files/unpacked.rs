@@ -1,7 +1,8 @@
-//! The packages that a node has unpacked, and their copies in the folders of children. All functions block.
+//! Unpacks packages (the archives and images that specs name) once on each node, and copies their content into the
+//! folders of children. All functions block.
 //!
-//! These files are not synced to disk. Instead, the name of an unpacked package depends on the boot id of the machine,
-//! so the node never uses a package that a power failure may have left incomplete.
+//! The unpacked files are not synced to disk, so a power failure may leave them incomplete. To be safe, the name of
+//! their folder depends on the machine's boot id, so the node unpacks each package again after a reboot.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::BTreeSet;
@@ -24,28 +25,30 @@ use super::folder::{FileFolder, SparingWriter, ensure_free_space};
 use super::image;
 use super::writer::{FolderWriter, below};
 
-/// An unpacked package that was not used for this long is deleted when the next package is unpacked.
+/// An unpacked archive or image that was not used for this long is deleted when the next one is unpacked.
 const UNUSED: Duration = Duration::from_secs(60 * 60);
-/// The file in a child's own folder that names its packages, followed by all paths that they have installed.
+/// The name of a file in each child's folder that records which archives are installed there. It holds a checksum that
+/// identifies the archives, followed by all paths that came from them.
 const LIST: &str = ".pando-packages";
 /// The most bytes that are read of [`LIST`], because the child can change that file.
 const MAX_LIST: u64 = 256 << 20;
 
 static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default());
 
-/// The folder in which a node with the data folder `data` has this package unpacked.
+/// The folder below the node's data folder `data` into which this archive or image is unpacked.
 pub fn unpacked_folder(data: &Path, package: &Package) -> PathBuf {
     let pieces = package.pieces.iter().flat_map(|piece| piece.0);
     let named: Vec<u8> = BOOT.iter().copied().chain([package.kind as u8]).chain(pieces).collect();
     data.join("files/unpacked").join(Checksum::of(&named).to_string())
 }
 
-/// Marks an unpacked package as used now, and returns whether it exists.
+/// Marks the folder of an unpacked archive or image as used now, and returns whether it exists.
 pub(super) fn renew(folder: &Path) -> bool {
     File::open(folder).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
 }
 
-/// Joins the pieces of a package and unpacks it. Each piece comes with the folder that stores it.
+/// Unpacks an archive or image into `target`. It is stored as several files, which are concatenated first. `pieces` has
+/// the checksum of each such file and the folder that holds it.
 pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], target: &Path) -> io::Result<()> {
     let all = target.parent().unwrap_or(target);
     let partial = target.with_extension("partial");
@@ -69,15 +72,15 @@ fn remove_unused(all: &Path) {
         let has_container = File::open(folder.join(SETTINGS_FILE))
             .is_ok_and(|settings| flock(settings, FlockOperation::NonBlockingLockExclusive).is_err());
         if used.is_ok_and(|at| at.elapsed().unwrap_or_default() >= UNUSED) && !has_container {
-            // Rename the folder before deleting it, because a folder with the name of a package must always be
-            // complete.
+            // Rename the folder before deleting it. If the deletion is interrupted, the remains must not be mistaken
+            // for a completely unpacked archive.
             let aside = folder.with_extension("removed");
             _ = fs::rename(&folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
         }
     }
 }
 
-/// Whether the folder of a child has exactly these packages already.
+/// Whether exactly these archives are already installed in the folder of a child.
 pub(super) fn are_installed(data: &Path, packages: &[Package], child: &mut FolderWriter) -> bool {
     let heading = heading(data, packages);
     match child.read(LIST.as_ref()) {
@@ -86,18 +89,21 @@ pub(super) fn are_installed(data: &Path, packages: &[Package], child: &mut Folde
     }
 }
 
-/// Removes the files of earlier packages, and copies these packages into the folder of a child.
+/// Copies the unpacked content of these archives into the folder of a child, and removes the files that only earlier
+/// archives had.
 pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWriter) -> io::Result<()> {
     let mut entries = Vec::new();
     for package in packages {
         list(&unpacked_folder(data, package).join(CONTENT_FOLDER), package.to.as_ref(), &mut entries)?;
     }
     let paths: BTreeSet<&Path> = entries.iter().map(|(_, path)| path.as_path()).collect();
-    // A folder stays if the child has put something into it.
+    // Remove the paths that only earlier archives had. This fails for a folder into which the child has put its own
+    // files, so such a folder stays.
     for old in earlier_paths(child).iter().rev().filter(|old| !paths.contains(old.as_path())) {
         _ = child.remove(old);
     }
-    // The heading is written last, so an interrupted copy is repeated at the next start.
+    // Write the list of installed paths with a placeholder for its heading, the checksum that marks these archives as
+    // installed. The real heading follows after the copy, so an interrupted copy is repeated at the next start.
     let mut list = child.file(LIST.as_ref())?;
     let heading = heading(data, packages);
     let names = paths.iter().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));

@@ -71,8 +71,8 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
         Some(proxy) if uri.scheme_str() == Some("http") => proxy,
         tunnel => return with_headers(config.proxy(tunnel).build().new_agent().get(uri)).call(),
     };
-    // ureq would ask the proxy for a tunnel, which many proxies allow only to port 443. So a plain HTTP request is sent
-    // to the proxy itself.
+    // Send a plain HTTP request directly to the proxy, with the full URL in its request line. The proxy support of
+    // `ureq` would ask for a CONNECT tunnel, which many proxies allow only to port 443.
     let connector = DefaultConnector::new().chain(WholeUrl(format!("http://{host}")));
     let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
     let scheme = proxy.uri().scheme_str().unwrap_or("http");
@@ -123,14 +123,15 @@ fn joined(base: &Uri, location: &str) -> String {
     format!("{scheme}://{authority}/{}{query}", parts.join("/"))
 }
 
-/// Puts this origin in front of the path of a request, as a proxy expects it (RFC 9112, section 3.2.2).
+/// A connector that puts an origin such as `http://host` in front of the path in the request line, as an HTTP proxy
+/// expects (RFC 9112, section 3.2.2).
 #[derive(Debug)]
 struct WholeUrl(String);
 
 #[derive(Debug)]
 struct ProxyConnection {
     inner: Box<dyn Transport>,
-    /// The origin to insert, or `None` once the request line is sent.
+    /// The `http://host` prefix to insert before the path in the request line, or `None` once that line is sent.
     origin: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 //! Writes files, folders and links below one folder, and never outside it. All functions block.
 //!
-//! Names come from archives, and a child can change its own folder at any time. So no symbolic link is followed, and
-//! nothing is written in place.
+//! File names come from untrusted archives, and a child can change its own folder at any time. So the writer follows no
+//! symbolic link, and replaces an existing file instead of writing into it.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::ffi::OsStr;
@@ -15,7 +15,8 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// The most components in a path. Each level takes a descriptor when the folder is deleted.
+/// The most components in the path of an archive entry. Deleting a folder later takes one open file descriptor for each
+/// level.
 const MAX_DEPTH: usize = 100;
 
 /// Writes entries below one folder. All paths must come from [`below`].

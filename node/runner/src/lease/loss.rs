@@ -16,24 +16,26 @@ pub enum LeaseLoss {
     NodeStalled,
     /// The node could not reach a majority of the voters.
     MajorityUnreachable,
-    /// A majority received the beats, but no leader answered.
+    /// A majority of the voters received the requests to renew the lease, but no leader answered.
     LeaderSilent,
-    /// No leader answered while this voter's own disk was slow, and an election waits for the disks.
+    /// No leader answered while this voter's disk was slow. That is the likely cause, because an election needs disk
+    /// writes on the voters.
     DiskStalled,
     /// The leader said that the session is over.
     EndedByLeader,
 }
 
-/// The facts from which a runner determines why it lost a lease.
+/// The facts from which a node determines why it lost its lease.
 #[derive(Debug)]
 pub struct Circumstances {
     /// The length of a lease.
     pub lease: Duration,
-    /// The longest time without a beat since the last answered one.
+    /// The longest gap between two requests to renew the lease, since the last answered one. A long gap means that the
+    /// node was paused.
     pub pause: Duration,
     /// Whether the lease had run out.
     pub ran_out: bool,
-    /// The voters that the last beats did not reach.
+    /// The voters that did not receive the latest requests to renew the lease.
     pub unreachable: Vec<NodeName>,
     /// The number of all voters.
     pub voters: usize,
@@ -76,8 +78,8 @@ impl Circumstances {
             let why = format!("this node could not reach {names}: check those voters and the network");
             return (LeaseLoss::MajorityUnreachable, why);
         }
-        // A pause of the whole node also lengthens the disk operation that it interrupts, so the operation must be much
-        // longer than the pause.
+        // Blame the disk only if its slowest operation took much longer than the node was paused, because a pause also
+        // makes the operation that it interrupts look slow.
         if let Some((folder, delay)) = disk.as_ref().filter(|(_, delay)| *delay > (*lease / 8).max(*pause * 2)) {
             let why = format!(
                 "no leader answered, and an election waits for the disks of the voters: an operation in {} took \

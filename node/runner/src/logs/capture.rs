@@ -22,13 +22,14 @@ use crate::task_streams::AttachedOutput;
 
 /// How long the report of an exit waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
-/// Replaces [`DRAIN_LIMIT`] for a run whose output a client waits for. Such a run also waits this long for the disk
-/// before it loses lines.
+/// If a client waits for a run's output, the report of its exit waits up to this long for the last output, instead of
+/// [`DRAIN_LIMIT`]. Such a run also waits this long for a slow disk before its lines are dropped.
 const AWAITED_LIMIT: Duration = Duration::from_secs(5);
-/// Reading continues for this long after the exit was reported, so that a busy machine loses no lines. Only a process
-/// outside the run can hold the pipes open longer.
+/// A run's pipes are still read for this long after its exit was reported, so that a busy machine loses no lines. The
+/// limit is needed because a process outside the run may hold the pipes open forever.
 const LINGER: Duration = Duration::from_secs(2);
-/// An unfinished line is written after this time, and so is the count of lost lines.
+/// Output without a final line break is written to the log after this time. A pending note about dropped lines is
+/// written after the same time.
 const FLUSH_AFTER: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 8 << 10;
 /// The default capacity of a pipe.
@@ -62,7 +63,8 @@ impl Pipes {
         Self { is_awaited, ..self }
     }
 
-    /// Also passes every byte on to the client of a task, which may slow the run down.
+    /// Makes the capture also forward all output to the client that is attached to this task. A slow client then slows
+    /// the task down.
     pub fn attached(self, output: AttachedOutput) -> Self {
         Self { attached: Some(output), ..self }
     }
@@ -119,7 +121,8 @@ struct RunOutput {
     last_errors: watch::Sender<LastLines>,
     is_awaited: bool,
     attached: Option<AttachedOutput>,
-    /// The number of lost lines that were not reported to the writer yet.
+    /// The number of lines that were dropped because the log writer's queue was full, and that the log does not mention
+    /// yet.
     lost: u64,
     lost_at: Option<Instant>,
 }
@@ -158,8 +161,8 @@ impl RunOutput {
                     let errors = &from_stderr[..length.unwrap_or(0)];
                     stderr_open = !errors.is_empty();
                     self.last_errors.send_modify(|last| last.push(errors));
-                    // Standard output that was written before the error is in its pipe by now. Log it first, to keep
-                    // the order.
+                    // Before this standard error is logged, log the standard output that is waiting in its pipe. The
+                    // child may have written that output first, and the log should keep the order.
                     self.drain_stdout(&stdout, &mut from_stdout).await;
                     self.take(true, errors).await;
                 }
@@ -211,7 +214,8 @@ impl RunOutput {
         self.report_lost().await;
     }
 
-    /// Reports lost lines without waiting for the next line, which may never come.
+    /// Tells the log writer how many lines were dropped. That number normally goes with the next line of output, but
+    /// the child may never write another one.
     async fn report_lost(&mut self) {
         self.write(true, Vec::new()).await;
         if self.lost_at.take().is_some() {
@@ -223,7 +227,8 @@ impl RunOutput {
         if lines.is_empty() && self.lost == 0 {
             return;
         }
-        // The client of an attached run gets the output directly, so that run need not wait for the log.
+        // If a client will read this output from the log, wait for space in the writer's queue instead of dropping
+        // lines. An attached client gets the output directly, so its run need not wait.
         if self.is_awaited && self.attached.is_none() && self.lost == 0 {
             _ = timeout(AWAITED_LIMIT, self.writer.wait_for_space()).await;
         }

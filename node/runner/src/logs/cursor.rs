@@ -13,8 +13,8 @@ use pando_protocol::message::LogLine;
 use super::file::{self, BLOCK, LogFile, LogRecord};
 use super::unwritten;
 
-/// The backward search for a time ends after this many older lines in a row. One older line is not enough, because the
-/// clock may have been set back.
+/// To find the first line after a given time, the log is searched backward until this many lines in a row are older.
+/// One older line is not enough, because the clock may have been set back.
 const OLDER_LINES: u32 = 1_000;
 
 /// A notice for the user about missing or unreadable parts of a log.
@@ -24,7 +24,7 @@ pub enum LogRemark {
     BeyondRetention,
     /// This many bytes were deleted before they were read.
     Overtaken(u64),
-    /// The position does not exist any more, and the size of the gap is unknown.
+    /// The log was removed or truncated at the read position, so an unknown number of lines is missing.
     Removed,
     /// This many of the newest lines did not reach the disk.
     Unwritten(u64),
@@ -42,12 +42,12 @@ pub struct LogCursor {
     /// Inode, length and modification time of the newest file at the last refresh.
     seen: Option<(u64, u64, i64)>,
     has_unwritten: bool,
-    /// The file that contains the position, and the newer ones.
+    /// The open log file that contains the read position, followed by the newer files.
     files: Vec<LogFile>,
     block: Vec<u8>,
     /// The index of the position in `block`.
     next: usize,
-    /// The notices for the user, which the caller removes from here.
+    /// The pending notices for the user about gaps in this log. `LogReader` takes them from here.
     pub remarks: Vec<LogRemark>,
 }
 
@@ -95,7 +95,7 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Closes the files and frees the buffer. The next read opens the files again.
+    /// Closes the log files and frees the block that was read from them. The next read opens the files again.
     pub fn close(&mut self) {
         self.files = Vec::new();
         self.block = Vec::new();
@@ -112,7 +112,7 @@ impl LogCursor {
         }
     }
 
-    /// The next line. Adjacent parts of a line are joined if they fit.
+    /// Reads the next line of the log. If a line was stored as several records, they are joined up to `LINE_BYTES`.
     pub fn next_line(&mut self, node: &NodeName) -> io::Result<Option<LogLine>> {
         let mut joined: Option<LogLine> = None;
         while let Some(length) = self.fill()? {
@@ -161,7 +161,8 @@ impl LogCursor {
         }
     }
 
-    /// Brings the next record into the block and returns its length, or `None` at the end.
+    /// Reads from the log files until `self.block` holds the next complete record. Returns the record's length, or
+    /// `None` at the end of the log.
     fn fill(&mut self) -> io::Result<Option<usize>> {
         while let Some(end) = self.end.filter(|end| Some(*end) != self.position) {
             if let Some(length) = self.block[self.next..].iter().position(|byte| *byte == b'\n') {
@@ -185,11 +186,11 @@ impl LogCursor {
             return Ok(());
         }
         if (self.block.len() as u64) < to - from {
-            // The file was truncated. Opening it again reports that.
+            // The read was short, so the file was truncated. Close it, and the next `open` reports the gap to the user.
             self.close();
         } else if to < end.offset {
-            // No record is as long as a block, so skip the block. A power failure may leave such garbage, and the lines
-            // after it are still valid.
+            // This block has no line break, although every record is shorter than a block. It is garbage, such as a
+            // power failure can leave, so skip it and go on with the valid lines after it.
             self.advance(self.block.len());
         } else if self.files.len() > 1 {
             self.files.remove(0);
@@ -202,7 +203,8 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Opens the files from the position to `end`. If the position is gone, it moves to the next line that is left.
+    /// Opens the log files between the read position and `end`. If the data at the read position was deleted, the
+    /// cursor moves on to the next line that still exists.
     fn open(&mut self, end: LogPosition) -> io::Result<()> {
         let mut files = LogFile::open_all(&self.folder)?;
         let Some(last) = files.iter().position(|file| file.contains(end)) else {
@@ -220,8 +222,8 @@ impl LogCursor {
         if let Some(first) = files.iter().rposition(|file| file.contains(position)) {
             let file = &files[first];
             let offset = position.offset;
-            // The position must be at the start of a record. After a power failure, new lines may have replaced those
-            // that were read.
+            // Report a gap if the read position is no longer at the start of a record. That happens if a power failure
+            // lost the lines that were read, and new lines took their place.
             if file.start < offset && offset < file.end && file.read(offset - 1, offset)? != b"\n" {
                 self.remarks.push(LogRemark::Removed);
             }
@@ -237,14 +239,14 @@ impl LogCursor {
         Ok(())
     }
 
-    /// Moves on from a position that no longer exists, and reports the gap.
+    /// Moves the cursor to `to` because the data at its position was deleted, and adds a notice about the gap.
     fn skip_to(&mut self, to: LogPosition) {
         if !self.jump(to) {
             self.remarks.push(LogRemark::Removed);
         }
     }
 
-    /// Moves to `to`. If that skips a known number of bytes, it reports them and returns true.
+    /// Moves the cursor to `to`. If that skips a known number of bytes, it adds a notice about them and returns true.
     fn jump(&mut self, to: LogPosition) -> bool {
         let from = self.position.replace(to).filter(|from| from.series == to.series && from.offset < to.offset);
         self.remarks.extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));

@@ -27,7 +27,8 @@ use super::{LINE_BYTES, LOG_FILE, LOG_FILES};
 
 /// Files are read in blocks of this size. A block holds the longest record.
 pub const BLOCK: u64 = 32 << 10;
-/// The number of bytes at the start of a file that identify it. The longest header fits into them.
+/// The number of bytes that are read from the start of a log file to identify it, by its header line or else by a
+/// checksum. The longest header fits into them.
 const HEAD: u64 = 64;
 
 /// A stored line, or a part of one.
@@ -67,20 +68,21 @@ impl<'a> LogRecord<'a> {
         bytes.push(b'\n');
     }
 
-    /// Whether this part can be joined with an adjacent part that has the given run, stream and length.
+    /// Whether this record and an adjacent one can be joined into one line. The other record has the given run, stream
+    /// and text length. Both must come from the same run and stream, and fit into `LINE_BYTES` together.
     pub fn joins(&self, incarnation: Incarnation, is_stderr: bool, length: usize) -> bool {
         (self.incarnation, self.is_stderr) == (incarnation, is_stderr) && self.text.len() + length <= LINE_BYTES
     }
 }
 
-/// The first line of a file that begins at this position.
+/// The header line of a new log file after a rotation. It records the position in the log at which the file begins.
 pub fn header(LogPosition { series, offset }: LogPosition) -> String {
     format!("# series {series} offset {offset}\n")
 }
 
 fn parse_header(line: &[u8]) -> Option<LogPosition> {
     let (series, offset) = std::str::from_utf8(line).ok()?.strip_prefix("# series ")?.split_once(" offset ")?;
-    // The bound keeps a damaged header from overflowing later sums.
+    // Reject a huge offset from a damaged header, because adding the file's length to it could overflow.
     Some(LogPosition { series: series.parse().ok()?, offset: offset.parse().ok().filter(|at| *at < u64::MAX / 2)? })
 }
 
@@ -93,9 +95,9 @@ pub fn name(folder: &Path, number: u32) -> PathBuf {
 #[derive(Debug)]
 pub struct LogFile {
     file: File,
-    /// The id of the chain of segments that this file belongs to.
+    /// An id that is shared by all files of the log that follow each other without a gap.
     pub segment_chain: u32,
-    /// The offset of the file's first byte in its chain of segments.
+    /// The offset of this file's first byte, counted across all earlier files with the same `segment_chain`.
     pub start: u64,
     /// The offset up to which the file is read. At first this is the file's end at the time of opening.
     pub end: u64,
@@ -141,7 +143,8 @@ impl LogFile {
         position.series == self.segment_chain && (self.start..=self.end).contains(&position.offset)
     }
 
-    /// The bytes between two offsets in the chain of segments. The result is shorter if the file was truncated.
+    /// Reads the bytes between two offsets, which count across rotated files as `self.start` does. The result is
+    /// shorter if the file was truncated.
     pub fn read(&self, from: u64, to: u64) -> io::Result<Vec<u8>> {
         (&self.file).seek(SeekFrom::Start(from - self.start))?;
         let mut bytes = Vec::with_capacity((to - from) as usize);
@@ -157,7 +160,8 @@ impl LogFile {
             let block = self.read(from, end)?;
             end = from + block.len() as u64;
             for line in block.split_inclusive(|byte| *byte == b'\n').rev() {
-                // The first line of a block may have begun in the block before.
+                // The first line in this block may be only the end of a record. Leave it for the next read, which
+                // starts earlier in the file.
                 if end - line.len() as u64 == from && from > self.start && line.len() < block.len() {
                     break;
                 }

@@ -19,11 +19,12 @@ use super::log_folder;
 
 /// The most logs that keep their files open and a block in memory. The other logs are opened again for each read.
 const OPEN_LOGS: usize = 16;
-/// The memory that the lines of one block may take.
+/// One call of `next_block` stops collecting lines once they take this much memory.
 const BLOCK_BYTES: usize = 64 << 10;
-/// How often a reader that follows checks for new lines.
+/// How often the logs are checked for new lines if the request has `follow` set.
 const POLL: Duration = Duration::from_millis(50);
-/// Each log adds this much to [`POLL`], so that following a large tree stays cheap.
+/// The interval for polling for new lines grows by this much for each log that is followed, so that following a large
+/// tree stays cheap.
 const POLL_PER_LOG: Duration = Duration::from_micros(500);
 
 /// Reads logs from old to new, one block at a time. All its calls block the thread.
@@ -65,12 +66,14 @@ impl LogReader {
         Ok(reader)
     }
 
-    /// How long the caller should wait if there are no new lines, or `None` if the request does not follow the logs.
+    /// How long to wait before reading again if there were no new lines, or `None` if the request does not follow the
+    /// logs.
     pub fn poll_interval(&self) -> Option<Duration> {
         self.request.follow.then(|| POLL + POLL_PER_LOG * self.logs.len() as u32)
     }
 
-    /// The next items, at least one. `None` means that there are no more for now.
+    /// Reads the next batch of log lines and notices. A batch is never empty, and `None` means that there is nothing
+    /// more for now.
     pub fn next_block(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         if self.request.follow && self.waiting.is_empty() {
             self.begin_round()?;
@@ -86,7 +89,7 @@ impl LogReader {
     }
 
     fn begin_round(&mut self) -> io::Result<()> {
-        // New lines are wanted even if the clock has been set back.
+        // Drop the time filter for lines that are written from now on. If the clock is set back, it would hide them.
         self.request.options.since = None;
         self.discover(self.request.path.clone())?;
         for index in 0..self.logs.len() {
@@ -120,7 +123,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Takes lines from a log until another log has older ones or the block is full.
+    /// Moves lines from the log at `index` into `self.items`, and adds their size to `bytes`. It stops when another log
+    /// has an older line, or when `bytes` reaches `BLOCK_BYTES`.
     fn take_turn(&mut self, index: usize, bytes: &mut usize) -> io::Result<()> {
         let until = self.waiting.peek().map(|Reverse((at, _))| *at);
         while let Some(mut line) = self.logs[index].1.next_line(&self.node)? {
@@ -138,7 +142,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Queues a log for its next read, unless it has no more lines or its `last_step` has failed.
+    /// Puts the log at `index` into `self.waiting` if it has more lines. `last_step` is the result of the previous
+    /// operation on that log. After an error the log is not queued, and the user gets a notice.
     fn queue(&mut self, index: usize, last_step: io::Result<()>) {
         let cursor = &mut self.logs[index].1;
         match last_step.and_then(|()| cursor.next_time()) {

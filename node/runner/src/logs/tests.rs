@@ -12,7 +12,7 @@ use super::expiry::LOGS_KEPT_FOR;
 use super::writer::{LinePart, LogBatch, LogWriter};
 use super::*;
 
-/// A batch with these lines. A line that ends with a backslash is a part that continues.
+/// A batch with these lines. A trailing backslash marks an unfinished line, which the next one continues.
 fn batch(lines: &[&str]) -> LogBatch {
     let part = |line: &&str| LinePart { bytes: line.trim_end_matches('\\').into(), continues: line.ends_with('\\') };
     let path = "/shop/web".parse().unwrap();

@@ -1,7 +1,7 @@
-//! Counts lost lines until the loss can be noted in the log itself.
+//! Counts the lines of each child that could not be written to its log, until a note about the loss is in that log.
 //!
-//! A full disk cannot store that note either, so readers learn of the loss from this module. The counts are keyed by
-//! the folder of the log, and are global to the process.
+//! A full disk cannot store that note either, so log readers learn of the loss from this module. The counts are keyed
+//! by the folder of the log, and are global to the process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,14 +20,15 @@ pub fn count(folder: &Path) -> u64 {
     counts().get(folder).copied().unwrap_or(0)
 }
 
-/// Subtracts lost lines from the count, after the log itself has noted their loss.
+/// Lowers the number of lost lines that is remembered for the log in `folder`. Call it after a note about these lines
+/// was written to the log, so that the loss is not reported twice.
 pub fn subtract(folder: &Path, lines: u64) {
     if let Some(count) = counts().get_mut(folder) {
         *count = count.saturating_sub(lines);
     }
 }
 
-/// Forgets the logs below `root` that are not `alive`.
+/// Forgets the numbers of lost lines for all log folders below `root`, except for the folders in `alive`.
 pub fn retain(root: &Path, alive: &BTreeSet<PathBuf>) {
     counts().retain(|folder, _| !folder.starts_with(root) || alive.contains(folder));
 }

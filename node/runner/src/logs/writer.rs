@@ -26,11 +26,11 @@ use super::expiry::{self, LOGS_KEPT_FOR};
 use super::file::{self, LogFile, LogRecord};
 use super::{LOG_FILES, log_folder, unwritten};
 
-/// The most batches that wait for the disk. Each comes from one read of a pipe. They take about 30 MiB if the disk
-/// hangs and the children write only empty lines, and far less otherwise.
+/// The most batches of lines that may wait to be written to disk. Each batch comes from one read of a child's pipe. In
+/// the worst case, if children write only empty lines, a full queue takes about 30 MiB.
 const WAITING_BATCHES: usize = 128;
-/// How long a batch waits for space in the queue before its lines are dropped. The child notices only that its pipe is
-/// full.
+/// How long a batch of lines waits for space in the writer's queue before it is dropped. The child's pipe is not read
+/// meanwhile, so the child may block for this long.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A line of a child, or a part of one.
@@ -87,7 +87,8 @@ impl LogWriter {
         Ok(Self { queue, data })
     }
 
-    /// A writer whose disk hangs until the second value is dropped.
+    /// Creates a writer that behaves as if its disk hung: its queue stays full until the second returned value is
+    /// dropped.
     #[cfg(test)]
     pub(super) fn hung(data: PathBuf) -> (Self, impl Sized) {
         let (queue, jobs) = channel(1);
@@ -108,22 +109,24 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Waits until the queue has space. The caller needs a deadline, because a disk may hang.
+    /// Waits until the writer's queue has space. Call it with a timeout, because the disk may hang.
     pub async fn wait_for_space(&self) {
         _ = self.queue.reserve().await;
     }
 
-    /// Records lost lines that no further batch will report.
+    /// Remembers that this many lines of a child were dropped, so that log readers are told even if the child writes
+    /// nothing more.
     pub fn count_lost(&self, path: &Path, lines: u64) {
         unwritten::add(log_folder(&self.data, path), lines);
     }
 
-    /// Removes logs older than [`LOGS_KEPT_FOR`], except those of `running`. It does nothing if the queue is full.
+    /// Asks the writing thread to remove logs older than [`LOGS_KEPT_FOR`], except those of the children in `running`.
+    /// The request is dropped if the thread's queue is full.
     pub fn remove_old(&self, running: BTreeSet<Path>) {
         _ = self.queue.try_send(LogJob::RemoveOld(running));
     }
 
-    /// Returns when all queued lines are written or lost. The caller needs a deadline, because a disk may hang.
+    /// Returns when all queued lines are written or lost. Call it with a timeout, because the disk may hang.
     pub async fn flush(&self) {
         let (done, written) = oneshot::channel();
         if self.queue.send(LogJob::Flush(done)).await.is_ok() {
@@ -199,7 +202,8 @@ impl LogThread {
             // A crash has left an incomplete record. End its line, so that the next record stays readable.
             bytes.insert(0, b'\n');
         }
-        // A batch is written completely or not at all, so that the count of lost lines is right.
+        // If the write fails, truncate the file to its old length. All lines of the batch are then counted as lost, so
+        // none of them may stay in the log.
         newest.write_all(&bytes).inspect_err(|_| _ = newest.set_len(length))
     }
 }

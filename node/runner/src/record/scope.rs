@@ -1,5 +1,6 @@
-//! Identifies where a node process runs. A free lock and an empty sweep prove that an earlier node process has left no
-//! children only if both processes have the same scope.
+//! Identifies the environment (the *scope*) in which a node process runs. At its start, a node takes the guard's lock
+//! and searches for leftover processes (a *sweep*). A free lock and an empty search prove that the previous node
+//! process has left no children only if both processes have the same scope.
 //!
 //! A data folder can be copied, or restored on another machine, while the original node keeps running. The lock of the
 //! copy is then free, and a sweep finds no process, but neither fact proves anything.
@@ -27,7 +28,7 @@ use pando_node_guard::GuardLock;
 
 /// The inode number of the initial PID namespace, which is the same on every kernel.
 pub(crate) const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
-/// The text that the record stores for a machine without an id.
+/// The placeholder that the session file has in place of the machine id, if the machine has none.
 const NO_MACHINE: &str = "-";
 
 /// The boot, lock file, PID namespace, user and machine of a node process.
@@ -42,7 +43,8 @@ pub struct ProcessScope {
 }
 
 impl ProcessScope {
-    /// The scope of this process, which holds this lock.
+    /// Determines the boot, PID namespace, user and machine of this process, and identifies the lock file that it
+    /// holds.
     pub fn here(lock: &GuardLock) -> io::Result<Self> {
         let lock = lock.metadata()?;
         let machine = fs::read_to_string("/etc/machine-id").ok().map(|id| id.trim().to_owned());
@@ -56,8 +58,8 @@ impl ProcessScope {
         })
     }
 
-    /// Whether a node process in this scope can prove that an earlier one in the scope `former` has left no processes.
-    /// It must hold the lock, and its sweep must have found nothing.
+    /// Whether a node in this environment can be sure that an earlier node process in the environment `former` has left
+    /// no children. This assumes that the node holds the guard's lock and has found no leftover processes.
     pub fn proves_over(&self, former: &Self) -> bool {
         let Self { boot, device, inode, pid_namespace, user, machine } = self;
         if *boot == former.boot {
@@ -65,11 +67,11 @@ impl ProcessScope {
                 == (&former.device, &former.inode, &former.pid_namespace, &former.user);
         }
         let outside_containers = [*pid_namespace, former.pid_namespace] == [FIRST_PID_NAMESPACE; 2];
-        // The device is not compared, because its number may change from boot to boot.
+        // The lock file is identified by its inode alone here, because device numbers may change from boot to boot.
         outside_containers && machine.is_some() && *machine == former.machine && *inode == former.inode
     }
 
-    /// Encodes the scope as a text without spaces, which [`Self::from_str`] parses.
+    /// Encodes all fields as one text without spaces, which [`Self::from_str`] parses.
     pub fn encode(&self) -> String {
         let Self { boot, device, inode, pid_namespace, user, machine } = self;
         let machine = machine.as_deref().unwrap_or(NO_MACHINE);

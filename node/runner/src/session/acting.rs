@@ -1,4 +1,5 @@
-//! Starts and stops runs to match the desired state, and reports to the cluster what happens to them.
+//! Starts and stops runs to match the leader's list of what should run on this node, and reports to the cluster what
+//! happens to them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::error::{RunnerError, Silence};
 use crate::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 use crate::voters::assignments::Assignments;
 
-/// The report of a restart may be delayed by the child's backoff delay divided by this number.
+/// The report of a restart may wait for the child's backoff delay divided by this number. If the child crashes again
+/// meanwhile, both reports share one Raft log entry.
 const START_REPORTED_WITHIN: u32 = 4;
 /// The longest delay for the report of a restart.
 const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
@@ -30,8 +32,8 @@ impl<P: Processes> Runner<P> {
         session.newest = session.adoption.is_some().then(|| desired.clone());
         let actions = plan_with(desired, &session.runs, session.adoption.as_ref());
         self.carry_out(actions, desired);
-        // During an adoption, ended runs must stay known. Otherwise a run whose end the cluster has not applied yet
-        // would look as if it had never started.
+        // Forget ended runs only if no takeover of runs from an older session is pending. During a takeover, `desired`
+        // may omit an ended run that the leader lists again later. If that run were forgotten, it would start again.
         if let SessionState::Held(session) = &mut self.state
             && session.adoption.is_none()
         {
@@ -39,8 +41,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Works like [`Self::act`], but compares only the runs that changed if all others are known to match the desired
-    /// state.
+    /// Starts and stops runs after the leader has sent changes to its list of what should run here. If all other runs
+    /// are known to match, only the changed ones are compared. Otherwise this compares the whole list `all`.
     pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
         let SessionState::Held(session) = &mut self.state else { return };
         let changed = &changes.changed;
@@ -63,8 +65,8 @@ impl<P: Processes> Runner<P> {
         for action in actions {
             match action {
                 Action::Start(wanted) => {
-                    // Such a run starts only after the log shows that the runner has begun the session. Any observation
-                    // shows that, so send an empty one.
+                    // A run that can outlive the lease may start only after the Raft log shows that the node uses this
+                    // session. Any report under the session shows that, so send an empty one if there was none yet.
                     if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_observed() {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);
@@ -94,7 +96,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Acts on the newest desired state again, after the cluster has applied the adoption.
+    /// Compares the runs with the leader's newest list once more, after the cluster has confirmed that this session
+    /// took over the runs of an older one. Any of those runs that the list lacks is stopped now.
     pub(super) fn act_again(&mut self) {
         let SessionState::Held(session) = &mut self.state else { return };
         if let Some(newest) = session.newest.take() {
@@ -105,8 +108,8 @@ impl<P: Processes> Runner<P> {
     /// Starts the runs whose delay is over.
     pub(super) fn start_due(&mut self) {
         let SessionState::Held(session) = &mut self.state else { return self.supervise_alone() };
-        // During a shutdown, a run that was assigned earlier stays unstarted until the cluster withdraws it. No run
-        // starts before the session is recorded on disk.
+        // Start nothing during a shutdown, because the cluster will withdraw the runs that still wait. Also start
+        // nothing before the session is recorded on disk.
         if session.leaving.is_some() || !self.record.is_saved() {
             return;
         }
@@ -119,7 +122,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Without a session, this restarts the runs with `on_disconnect = "continue"` that have ended or are unhealthy.
+    /// While the node has no session, this restarts the children with `on_disconnect = "continue"` that have ended or
+    /// are unhealthy.
     fn supervise_alone(&mut self) {
         let Some(session) = self.survivors.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
             return;
@@ -138,8 +142,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Reports that the guard is stopping a run that has reached its `stop_after`. The cluster must learn that before
-    /// the exit, or it would count a crash.
+    /// Reports that the guard is stopping a run because the lease was not renewed within the run's `stop_after`. The
+    /// cluster must learn that before the exit, or it would count a crash.
     fn overdue(&mut self, incarnation: Incarnation) {
         let Some(path) = self.runs().path_of(incarnation).cloned() else { return };
         tracing::warn!(%path, %incarnation, "the lease was not renewed within stop_after: the guard stops this child");
@@ -179,7 +183,8 @@ impl<P: Processes> Runner<P> {
                     self.count_as_stopped(&path, incarnation);
                 }
                 if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
-                    // The cluster accepts a worker's results only before its exit, so they go first.
+                    // Send the worker's pending message results first, because the cluster ignores results that follow
+                    // its exit.
                     self.flush_settlements();
                     let mut observation = Observation::Exited { path, incarnation, exit, started };
                     if matches!(self.state, SessionState::Asking(_)) || self.runs().was_unhealthy(incarnation) {
@@ -192,8 +197,8 @@ impl<P: Processes> Runner<P> {
         Ok(())
     }
 
-    /// Reports a start, after a short delay if it is a restart. If the child fails again meanwhile, the start and the
-    /// exit share one log entry.
+    /// Reports to the cluster that a run has started. The report of a restart is delayed briefly, so that it shares one
+    /// Raft log entry with the exit if the child crashes again at once.
     fn started(&mut self, incarnation: Incarnation, observation: Observation) {
         let now = self.processes.now();
         match &mut self.state {
@@ -205,7 +210,7 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Sends the delayed observations if their time is up.
+    /// Sends the reports that were delayed for batching, if their time is up.
     pub(super) fn send_due_observations(&mut self) {
         let now = self.processes.now();
         if let SessionState::Held(session) = &mut self.state

@@ -1,7 +1,7 @@
-//! Requests a session, and then either begins or declines the granted one.
+//! Requests a session from the leader, and then either begins or declines the session that the leader grants.
 //!
-//! A lease counts from the time of the request. On slow disks, little or nothing of it is left when the grant arrives.
-//! The runner then sends beats first, and begins the session with the lease of the first answered beat.
+//! A lease counts from the time of the request. If the voters have slow disks, little or nothing of it is left when the
+//! grant arrives. The node then first sends renewal requests (beats), and begins the session once one is answered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,33 +16,35 @@ use crate::lease::{Lease, SentBeat};
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::VoterEvent;
 
-/// The number of earlier nonces for which the runner still accepts a late grant. The runner uses each nonce for half a
-/// lease.
+/// A request for a session is identified by a nonce, which the node replaces after half a lease without an answer. This
+/// many replaced nonces are remembered, so that a late answer to one of them is still accepted.
 const EARLIER_NONCES: usize = 256;
 
 /// The state of a runner that asks for a session.
 pub(super) struct PendingSession {
     nonce: u64,
-    /// When this nonce was first sent. The lease counts from that time.
+    /// When the request with the current nonce was first sent. If it is granted, the lease counts from this time.
     first: Option<BootTime>,
-    /// If the last session may still have processes, the runner does not ask before this time.
+    /// The earliest time to request a new session while processes of the last one may still exist.
     not_before: BootTime,
-    /// If the last session may still have processes, the runner also waits for the guard to answer a ping with a higher
-    /// number than this. That answer proves that the processes got SIGKILL.
+    /// The number of the last ping to the guard before the previous session ended. An answer to a later ping shows that
+    /// the guard has sent SIGKILL to that session's processes, so a new session may be requested.
     after_ping: u64,
-    /// The nonces that were replaced before anything was granted for them.
+    /// The nonces of earlier session requests, which got no answer in time but may still get one.
     earlier: VecDeque<u64>,
     late: Option<Box<LateGrant>>,
 }
 
-/// A session that was granted for an earlier nonce. It begins only after the leader has answered one of its beats.
+/// A session that the leader granted so late that little or nothing of its lease is left. The node uses it only after
+/// the leader has renewed that lease.
 struct LateGrant {
     nonce: u64,
     id: SessionId,
-    /// A provisional lease that numbers the beats. No run starts until a beat is answered. If this lease ends first,
-    /// the runner declines the grant.
+    /// A provisional lease, which only tracks the renewal requests and lets no run start. If it ends before the leader
+    /// answers one of them, the node declines the session.
     lease: Lease,
-    /// The desired states that have arrived for this session before it began. The leader does not repeat them.
+    /// The leader's messages about what should run here, which arrived before the session began. They are handled when
+    /// it begins, because the leader does not repeat them.
     orders: Vec<VoterEvent>,
 }
 
@@ -52,8 +54,9 @@ impl PendingSession {
         Self::after_session(nonce, now, 0)
     }
 
-    /// Asks for the next session as soon as the processes of the last one are gone. Without that proof it asks from
-    /// `not_before` on, provided that the guard has answered a ping with a higher number than `after_ping`.
+    /// Creates the state after a session has ended. The next session is requested as soon as the old processes are
+    /// gone. If they linger, it is requested from `not_before` on, once the guard has answered a later ping than
+    /// `after_ping`, which shows that it has sent them SIGKILL.
     pub(super) fn after_session(nonce: u64, not_before: BootTime, after_ping: u64) -> Self {
         Self { nonce, first: None, not_before, after_ping, earlier: VecDeque::new(), late: None }
     }
@@ -71,8 +74,8 @@ impl<P: Processes> Runner<P> {
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
         }
-        // A lease counts from the first sending of its nonce, because the leader may have received that copy. A grant
-        // for a nonce that is half a lease old would be nearly over, so the runner takes a new nonce.
+        // Replace the request's nonce once it is half a lease old. A granted lease counts from the first request with
+        // its nonce, because the leader may have answered that copy, so an old nonce would give a nearly expired lease.
         if asking.first.is_some_and(|first| now.since(first) > self.times.lease / 2) {
             asking.earlier.truncate(EARLIER_NONCES - 1);
             asking.earlier.push_front(asking.nonce);
@@ -88,8 +91,8 @@ impl<P: Processes> Runner<P> {
         self.voters.broadcast(&RunnerWord::Ask(request));
     }
 
-    /// Sends a beat for a late grant, or declines the grant if no answer has come for a whole lease. Returns whether it
-    /// has sent a beat.
+    /// If a session was granted too late to use at once, this asks the leader to renew its lease, and returns true.
+    /// After a whole lease without an answer, or during a shutdown, it declines that session instead.
     fn beat_for_late_grant(&mut self, now: BootTime) -> bool {
         let SessionState::Asking(asking) = &mut self.state else { return false };
         if let Some(late) = asking.late.take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some()) {
@@ -102,7 +105,8 @@ impl<P: Processes> Runner<P> {
         true
     }
 
-    /// Handles a message about a late grant, and returns any other message.
+    /// Handles `event` if it concerns a session that was granted late and still waits for its first lease renewal. Any
+    /// other event is returned unhandled.
     pub(super) fn handle_late_grant_event(&mut self, event: VoterEvent) -> Result<Option<VoterEvent>, RunnerError> {
         let now = self.processes.now();
         let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(event)) };
@@ -123,8 +127,8 @@ impl<P: Processes> Runner<P> {
         Ok(None)
     }
 
-    /// Begins a session that was granted in time, or starts to send beats for one that was granted late. A node that
-    /// shuts down declines both.
+    /// Handles the leader's grant of a session. If it answers the current request, the session begins. If it answers an
+    /// older request, the node first asks to renew the lease. A node that shuts down declines the session.
     pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
         let now = self.processes.now();
         if let SessionState::Asking(asking) = &mut self.state
@@ -133,8 +137,8 @@ impl<P: Processes> Runner<P> {
             && self.newest_begun < Some(id)
         {
             asking.earlier.remove(position);
-            // An answer renews a lease only if its beat was sent after the lease began. So the lease begins just before
-            // the first beat.
+            // Date the provisional lease 1 ms back. Only a renewal request that was sent after the start of a lease can
+            // extend it, and the first one is sent right now.
             let lease = Lease::granted(self.times.lease, now.minus(Duration::from_millis(1)));
             asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
             self.beat_for_late_grant(now);
@@ -157,8 +161,8 @@ impl<P: Processes> Runner<P> {
         // If a held session were replaced without being ended, its runs would never be stopped.
         assert!(matches!(self.state, SessionState::Asking(_)), "{id} begins while another session is held");
         debug_assert!(self.leaves_since.is_none(), "{id} begins during a shutdown");
-        // The next node process needs this record to prove that the session is over. Starts and adoptions wait until it
-        // is saved, but beats do not.
+        // Record the session on disk, so that the node can report it as over after a restart. The write runs in the
+        // background. No run starts under the session until it is done, but the lease is already renewed.
         self.record.begin(id, &self.left());
         self.newest_begun = Some(id);
         self.guard.sent_kill_time(self.processes.now());
@@ -175,7 +179,8 @@ impl<P: Processes> Runner<P> {
         self.beat();
     }
 
-    /// Handles the completed write of the session record. Adoptions and starts may follow now.
+    /// Handles the result of writing the session to disk. After that write, runs may start under the session, and it
+    /// may take over the runs that outlived an older one.
     pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
         saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
         self.report_adoption();
@@ -191,15 +196,15 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Declines a session that was granted too late, or during a shutdown. The runner reports that it will never run
-    /// anything under it. Otherwise the children assigned to it would wait for a whole lease, and then count as lost.
-    /// The report is sent once. If it is lost, the session ends with its lease.
+    /// Declines a session that was granted too late, or during a shutdown, by telling the voters that the node will
+    /// never use it. Otherwise the children assigned to it would wait for a whole lease, and then count as lost. The
+    /// message is sent only once. If it is lost, the session ends with its lease.
     fn decline(&mut self, nonce: u64, id: SessionId) {
         if self.newest_begun >= Some(id) {
             return; // The grant repeats a session that was already begun.
         }
         if let SessionState::Asking(asking) = &mut self.state {
-            // The session must never begin, even if it is granted once more.
+            // Forget the nonce of the request, so that a repeated grant cannot begin the declined session.
             asking.earlier.retain(|earlier| *earlier != nonce);
             if asking.nonce == nonce {
                 asking.nonce = (self.random)();

@@ -1,4 +1,5 @@
-//! Handles the guard's messages. If the guard hangs, the node must exit, because nothing would fence its children.
+//! Handles the guard's messages. If the guard hangs, the node must exit, because nothing would kill its children when
+//! the lease runs out.
 
 use std::time::Duration;
 
@@ -45,16 +46,17 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Checks whether the guard has missed an answer or a fence, and returns that failure. `input` has just woken the
-    /// runner.
+    /// Returns a failure if the guard is overdue with an answer, or with its report that it killed the children of an
+    /// expired lease. `input` is the event that has just woken the main loop.
     pub(super) fn silence(&mut self, input: &RunnerInput) -> Option<Silence> {
         let now = self.processes.now();
-        // A guard that continues after a pause sends several messages, and the overdue answer may be the last of them.
+        // Do not declare the guard hung while events from it or the children are still arriving. After a pause it sends
+        // several messages, and the overdue answer may be the last of them.
         if self.guard.is_silent(now) && !matches!(input, RunnerInput::Child(_)) {
             return Some(Silence::Unanswered(self.guard.timeout()));
         }
-        // The timer has the lowest priority. So if it has woken the runner, no unread event can contain the report of
-        // the fence.
+        // Check for the guard's missing report that it killed the children only if the timer woke the main loop. The
+        // timer has the lowest priority, so the report cannot be waiting unread in that case.
         if matches!(input, RunnerInput::Time) && self.guard.fence_is_overdue(now) {
             return Some(Silence::Unfenced);
         }
@@ -62,8 +64,8 @@ impl<P: Processes> Runner<P> {
         session.lease.fence_is_missing(now).then_some(Silence::Unfenced)
     }
 
-    /// Kills a hung guard, which makes the reapers kill all children, and waits until they are gone. The runner sends
-    /// no more beats meanwhile.
+    /// Kills a hung guard, which makes the reapers kill all children, and waits until they are gone. The lease is not
+    /// renewed meanwhile. Returns the error with which the node exits.
     pub(super) async fn without_guard(
         &mut self,
         silence: Silence,

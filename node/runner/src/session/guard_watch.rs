@@ -1,13 +1,14 @@
 //! Detects a guard that hangs. This is pure arithmetic on the boot clock.
 //!
-//! The guard must confirm each new kill time, and answer each ping. Pings continue during a network outage, because a
-//! node that is cut off gets no new kill times, and depends on its guard most at that time.
+//! Each renewal of the lease gives the guard a new deadline for killing the children (the *kill time*). The guard must
+//! confirm each one, and answer each ping. Pings are needed because a node that is cut off gets no renewals, and
+//! depends on its guard most at that time.
 //!
-//! The guard handles messages in order. So the report of a start shows that it is still working through the messages
-//! before a ping.
+//! The guard handles messages in order, so a long queue of starts can delay its answer to a ping. Each report of a
+//! start therefore counts as a sign of life.
 //!
-//! A node that was paused may find its lease over before it has read the report of the fence. The guard must then still
-//! deliver that report, and has much less time for it than for other answers.
+//! A node that was paused may find its lease over before it has read the guard's report that it killed the children
+//! (the *fence*). That report must still arrive, and has a much shorter timeout than other answers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use pando_protocol::ids::SessionId;
 
 use crate::lease::FENCE_REPORT_TIMEOUT;
 
-/// The number of checks for the report of a fence, spread over [`FENCE_REPORT_TIMEOUT`]. The node counts checks instead
-/// of time, so that a further pause of the node costs the guard only one of them.
+/// After a lease has run out, the node checks this many times within [`FENCE_REPORT_TIMEOUT`] for the guard's report
+/// that it killed the children. It counts checks instead of time, so that a pause of the node itself uses up only one
+/// check and does not make the guard look hung.
 const FENCE_CHECKS: u32 = 10;
 
 /// The answers that the node expects from the guard, and since when it has been waiting for them.
@@ -26,11 +28,12 @@ const FENCE_CHECKS: u32 = 10;
 pub struct GuardWatch {
     /// The longest time that the guard may take for an answer.
     timeout: Duration,
-    /// A longer gap between two checks means that the node itself was paused.
+    /// If two calls of [`Self::is_silent`] are further apart than this, the node itself was paused.
     pause: Duration,
-    /// The time since which the newest kill time has been unconfirmed.
+    /// The time since which the guard has owed a confirmation of a lease renewal.
     unconfirmed_since: Option<BootTime>,
-    /// The number and send time of each unanswered ping, oldest first. The timeout bounds the length of this queue.
+    /// The number and send time of each unanswered ping to the guard, oldest first. The queue stays short, because the
+    /// node exits if a ping times out.
     pings: VecDeque<(u64, BootTime)>,
     last_ping: u64,
     answered: u64,
@@ -39,7 +42,7 @@ pub struct GuardWatch {
     fence: Option<ExpectedFence>,
 }
 
-/// A session whose lease has run out, and whose fence the guard has not reported yet.
+/// A session whose lease has run out, while the guard has not yet reported that it killed the session's children.
 #[derive(Debug)]
 struct ExpectedFence {
     session: SessionId,
@@ -79,8 +82,9 @@ impl GuardWatch {
         }
     }
 
-    /// Notes that the guard has started a run, and restarts its timeouts. On an overloaded machine, the guard may need
-    /// a long time for a queue of starts. That is safe, because it checks the kill time before each start.
+    /// Restarts the timeouts for the guard's answers, because it has just started a run and so is not hung. On an
+    /// overloaded machine, a queue of starts may delay its answers for a long time. That is safe, because the guard
+    /// checks the lease before each start.
     pub fn started(&mut self, now: BootTime) {
         self.restart_timeouts(now);
     }
@@ -96,12 +100,12 @@ impl GuardWatch {
         self.answered > ping
     }
 
-    /// Notes that the guard was sent a new kill time.
+    /// Notes that a lease renewal was sent to the guard, which must confirm it within the timeout.
     pub fn sent_kill_time(&mut self, now: BootTime) {
         self.unconfirmed_since.get_or_insert(now);
     }
 
-    /// Notes that the guard has confirmed the newest kill time, or that the session needs none any more.
+    /// Stops waiting for the guard to confirm a lease renewal, because it has done so or the session is over.
     pub fn settled_kill_time(&mut self) {
         self.unconfirmed_since = None;
     }
@@ -111,8 +115,9 @@ impl GuardWatch {
         self.timeout
     }
 
-    /// Whether an answer is overdue. The node must then exit, because nothing may be left to fence its children. If the
-    /// node itself was paused, the answer may just be unread, so the timeout starts again.
+    /// Whether the guard is overdue with an answer. The node must then exit, because a hung guard would not kill the
+    /// children when the lease runs out. If the node itself was paused, the answer may just be unread, so the timeout
+    /// starts again.
     pub fn is_silent(&mut self, now: BootTime) -> bool {
         let paused = now.since(self.checked_at) > self.pause;
         self.checked_at = now;
@@ -123,7 +128,8 @@ impl GuardWatch {
         self.unconfirmed_since.into_iter().chain(oldest).any(|since| now.since(since) >= self.timeout)
     }
 
-    /// Notes that the lease of a session has run out, and that the guard has not reported its fence yet.
+    /// Notes that the lease of a session has run out, and begins to wait for the guard's report that it killed the
+    /// session's children.
     pub fn expect_fence(&mut self, session: SessionId, now: BootTime) {
         self.fence =
             Some(ExpectedFence { session, checks: 0, next_check: now.plus(FENCE_REPORT_TIMEOUT / FENCE_CHECKS) });
@@ -139,8 +145,8 @@ impl GuardWatch {
         self.fence.as_ref().map(|fence| fence.next_check)
     }
 
-    /// Whether the time for the expected report of a fence is over. The caller must have read all events that were
-    /// waiting.
+    /// Whether the guard is overdue with its report that it killed the children of an expired lease. Call this only
+    /// after reading all waiting events, because the report may be among them.
     pub fn fence_is_overdue(&mut self, now: BootTime) -> bool {
         let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_check) else { return false };
         fence.checks += 1;
@@ -164,7 +170,7 @@ mod tests {
         BootTime::after_boot(Duration::from_millis(ms))
     }
 
-    /// Checks every 100 ms between `from` and `until`, and returns when the guard was first found silent.
+    /// Checks the guard every 100 ms between `from` and `until`, and returns when its answer was first overdue.
     fn silent(watch: &mut GuardWatch, from: u64, until: u64) -> Option<u64> {
         (from..until).step_by(100).find(|ms| watch.is_silent(at(*ms)))
     }

@@ -11,17 +11,17 @@ use super::{Runner, SessionState};
 use crate::lease::loss::LeaseLosses;
 use crate::messages::{ChildOrder, Processes, SignalReply, Signalled};
 
-/// The capacity of the queue of requests. If it is full, callers wait.
+/// The most requests to signal a child that may be queued. Further requests wait for space.
 const REQUESTS_WAITING: usize = 64;
 
 /// A summary of the runner's session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// The current session. Without one, only children that survive a disconnect may run.
+    /// The node's current session. Without one, only children whose `on_disconnect` allows it may run.
     pub session: Option<SessionId>,
-    /// The number of children that had a process on this node at the last beat.
+    /// The number of children that had a process on this node when it last asked to renew its lease.
     pub children: usize,
-    /// The greatest age of the lease at any beat of the last minute.
+    /// The longest time that the lease has gone without a renewal in the last minute.
     pub lease_age: Option<Duration>,
     /// The number of leases that this process has lost, by reason.
     pub losses: LeaseLosses,

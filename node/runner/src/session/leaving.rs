@@ -1,5 +1,5 @@
-//! The orderly shutdown of a runner. It reports `Leaving`, starts no more runs, and stops its children in the order
-//! that the leader gives, newest first. If no leader answers or time runs out, it stops them all at once.
+//! The orderly shutdown of a node. It reports `Leaving` to the cluster, starts no more runs, and stops its children in
+//! the order that the leader gives, newest first. If no leader answers or time runs out, it stops them all at once.
 //!
 //! ```text
 //!   Leaving ──► stops runs as ordered ──► all stopped and confirmed ── Left ──► confirmed: exit
@@ -19,16 +19,16 @@ use crate::messages::{ChildOrder, Processes};
 
 /// During a shutdown, the children have at most this long to stop.
 pub const LEAVE_LIMIT: Duration = Duration::from_secs(30);
-/// This long before [`LEAVE_LIMIT`], the runner stops all remaining children at once, regardless of their order. It
-/// equals the default grace period of a child.
+/// This long before the shutdown's deadline ([`LEAVE_LIMIT`]), the node stops all remaining children at once,
+/// regardless of their order. It equals the default grace period of a child.
 pub(super) const STOP_TOGETHER: Duration = Duration::from_secs(5);
-/// Once everything has stopped, the cluster has this long to confirm it.
+/// Once all children have stopped during a shutdown, the node waits at most this long for the cluster to confirm that.
 pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(2);
 
 /// The progress of a shutdown under a session.
 pub(super) struct ShutdownProgress {
     since: BootTime,
-    /// The observation number of `Leaving`.
+    /// The sequence number of the `Leaving` report, by which the node checks whether the cluster has confirmed it.
     leaving_number: u64,
     /// Whether the runner has stopped all children by itself, because no leader answered or time ran out.
     stops_alone: bool,
@@ -40,7 +40,8 @@ pub(super) struct ShutdownProgress {
 }
 
 impl<P: Processes> Runner<P> {
-    /// Begins the shutdown. The runner reports it and starts no more runs. The leader then orders the stops.
+    /// Begins the node's shutdown by reporting it to the cluster. No more runs start from now on, and the leader
+    /// responds with orders to stop the children.
     pub(super) fn leave(&mut self) {
         let now = self.processes.now();
         self.leaves_since = Some(now);
@@ -57,16 +58,16 @@ impl<P: Processes> Runner<P> {
         });
     }
 
-    /// During a shutdown, reports that a run was stopped and did not crash. The service manager has signalled the run
-    /// directly.
+    /// Marks the exit of a run as a stop instead of a crash, if the node is shutting down. It is called if the exit
+    /// looks like the result of a SIGTERM, which the service manager may have sent to all processes of the node.
     pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
         if self.leaves_since.is_some() && self.runs().state_of(incarnation) == Some(Local::Running) {
             self.observe(Observation::Stopping { path: path.clone(), incarnation });
         }
     }
 
-    /// Stops all children, newest first, if no leader coordinates the shutdown or the time is nearly up. This happens
-    /// while the lease still lasts. Each child gets its grace period, or as much of it as the limit allows.
+    /// During a shutdown, stops all children without waiting for the leader's orders, if the leader has not answered
+    /// for half a lease or [`LEAVE_LIMIT`] is near. Each child gets its grace period, as far as the time allows.
     pub(super) fn stop_alone(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
@@ -74,8 +75,8 @@ impl<P: Processes> Runner<P> {
         let took = now.since(leaving.since);
         let timeout = self.times.lease / 2;
         let is_unconfirmed = took >= timeout && session.outbox.holds(leaving.leaving_number);
-        // The newest answered beat was sent one lease length before the end of the lease, so this is the age of that
-        // beat.
+        // Check whether the lease has gone without a renewal for `timeout`. The last renewal counts from `end - lease`,
+        // so `now + lease - end` is its age.
         let is_unanswered = now.plus(self.times.lease).since(session.lease.end()) >= timeout;
         if leaving.stops_alone || !(is_unconfirmed || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
             return;
@@ -90,21 +91,22 @@ impl<P: Processes> Runner<P> {
         for (path, incarnation, state) in session.runs.alive() {
             if state == Local::Running {
                 session.runs.stopping(incarnation);
-                // This report must precede the exit, or the cluster would think that the child ended by itself.
+                // Report the stop before it happens, or the cluster would think that the child ended by itself.
                 session.observe(&self.voters, now, Observation::Stopping { path, incarnation });
                 self.processes.order(ChildOrder::Stop(incarnation));
             }
         }
     }
 
-    /// Whether the shutdown is complete. It is if all children have stopped and the cluster has confirmed that, or if
-    /// the time is up. Without a session, the runner waits for no confirmation.
+    /// Whether the node's shutdown is complete: either all children have stopped and the cluster has confirmed that, or
+    /// the time is up. A node without a session waits for no confirmation.
     pub(super) fn has_left(&mut self) -> bool {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return self.has_left_without_session(now) };
         let Some(leaving) = &mut session.leaving else { return false };
         let mut alive = session.runs.alive();
-        // Without a leader, no order will withdraw the runs that have not started, so they do not count.
+        // Ignore the runs that are still waiting to start. Normally the leader withdraws them, but the node is now
+        // shutting down without the leader's orders.
         if leaving.stops_alone {
             alive.retain(|(_, _, state)| *state != Local::Waiting);
         }
@@ -120,8 +122,8 @@ impl<P: Processes> Runner<P> {
         if now.since(at_rest) >= CONFIRMATION_LIMIT {
             return true;
         }
-        // `Left` must wait until all other observations are confirmed. The cluster may have assigned a run before it
-        // learned of the shutdown.
+        // Send the final report `Left` only after the cluster has confirmed all earlier reports and no run remains. The
+        // cluster may have assigned another run before it learned of the shutdown.
         if !session.outbox.is_empty() || session.adoption.is_some() || !session.runs.alive().is_empty() {
             return false;
         }
@@ -133,8 +135,8 @@ impl<P: Processes> Runner<P> {
         false
     }
 
-    /// Stops the surviving runs of a node that has no session, each with its grace period. Returns whether they are
-    /// gone or the time is up. The next process of this node proves to the cluster that they are gone.
+    /// During a shutdown without a session, stops the runs that outlived the last session, each with its grace period.
+    /// Returns whether they are gone or the time is up. The cluster learns of their end when the node starts again.
     fn has_left_without_session(&mut self, now: BootTime) -> bool {
         let Some(since) = self.leaves_since else { return false };
         self.processes.hurry();

@@ -17,35 +17,36 @@ use crate::messages::{ChildOrder, Processes};
 use crate::voters::Voters;
 use crate::worker::state::shortened;
 
-/// The most settlements in one observation.
+/// The most message results that are sent to the leader in one batch.
 const BATCH: usize = 1_000;
-/// The most bytes of replies and errors in one observation, unless a single settlement is larger. Even the largest
-/// settlement fills only half of a frame.
+/// The most bytes of replies and errors in one batch of message results. A single larger result is sent alone, which is
+/// safe because even the largest one fills only half of a network frame.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Above this many unconfirmed bytes, the runner stops reading from its workers until half are confirmed. Results that
-/// it has already read can exceed the limit.
+/// If the leader has not confirmed this many bytes of message results, the node stops reading from its workers until
+/// the backlog has shrunk to half of this. Results that were already read can push the backlog above this value.
 const MOST_UNCONFIRMED: usize = 4 << 20;
 
-/// The deliveries and settlements of one session.
+/// Tracks the messages that one session has delivered to workers, and the results that the workers have returned.
 #[derive(Debug, Default)]
 pub(super) struct SessionMail {
-    /// The number of the newest delivery that was passed on. Deliveries arrive in order, and a new leader may repeat
-    /// them.
+    /// The number of the newest delivery that was passed to a worker. Deliveries arrive in order, so one with this
+    /// number or a lower one is a repeat, as a new leader may send.
     newest: u64,
-    /// The settlements that have not been sent yet, in order.
+    /// The workers' results that have not been sent to the leader yet, in order.
     gathered: VecDeque<Settlement>,
     /// The size of `gathered` in bytes.
     bytes: usize,
-    /// The observation number of the newest batch.
+    /// The sequence number of the report that carried the newest batch of results to the leader.
     last_batch: u64,
-    /// The number and size of each unconfirmed batch, in order.
+    /// The sequence number and size in bytes of each batch of results that the leader has not confirmed, in order.
     unconfirmed_batches: VecDeque<(u64, usize)>,
     /// The total size of the unconfirmed batches.
     unconfirmed_bytes: usize,
     /// Whether reading from the workers is paused.
     holds_workers: bool,
-    /// The version of the rules that the cluster uses. It is 0 until a leader has named it, which old leaders never do.
+    /// The version of the cluster's replicated state machine, which decides what kinds of results the voters
+    /// understand. It is 0 until a leader has sent it, which leaders of old releases never do.
     rules: u32,
 }
 
@@ -60,8 +61,8 @@ impl SessionMail {
         hands
     }
 
-    /// Notes the version of the rules. The cluster's version never falls, but a former leader may still report an older
-    /// one.
+    /// Stores the version of the cluster's state machine, unless a higher one is known. The version never falls, so a
+    /// lower value can only be an outdated message from a former leader.
     pub(super) fn learn_rules(&mut self, rules: u32) {
         self.rules = self.rules.max(rules);
     }
@@ -71,7 +72,8 @@ impl SessionMail {
         self.newest
     }
 
-    /// Notes that the cluster has applied the observations up to `through`.
+    /// Stops counting the batches of results up to the sequence number `through` as unconfirmed, because the cluster
+    /// has applied them.
     pub(super) fn applied(&mut self, through: u64) {
         while let Some((_, bytes)) = self.unconfirmed_batches.pop_front_if(|(number, _)| *number <= through) {
             self.unconfirmed_bytes -= bytes;
@@ -82,7 +84,8 @@ impl SessionMail {
         );
     }
 
-    /// Decides whether reading from the workers must pause. Returns the decision only if it has changed.
+    /// Decides whether reading from the workers must pause, because too many bytes of their results are unconfirmed.
+    /// Returns the decision only if it has changed.
     pub(super) fn holds_workers(&mut self) -> Option<bool> {
         let most = if self.holds_workers { MOST_UNCONFIRMED / 2 } else { MOST_UNCONFIRMED };
         let holds = self.bytes + self.unconfirmed_bytes > most;
@@ -106,7 +109,7 @@ impl SessionMail {
         self.gathered.len() >= BATCH || self.bytes >= BATCH_BYTES
     }
 
-    /// Takes the oldest settlements, as many as fit into a batch. The first one always fits.
+    /// Removes the oldest unsent results, as many as fit into one batch. The first one is taken whatever its size.
     fn take(&mut self) -> Vec<Settlement> {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -122,7 +125,8 @@ impl SessionMail {
     }
 }
 
-/// Replaces a result that older voters could not read with a plain failure.
+/// Replaces a worker's result with a plain failure if it uses a feature that voters of older releases cannot read, such
+/// as state, follow-up messages or a chosen retry delay.
 fn fit_to_old_rules(result: &mut Word) {
     let error = match result {
         Word::DoneWith(_) => {
@@ -137,7 +141,8 @@ fn fit_to_old_rules(result: &mut Word) {
 }
 
 impl<P: Processes> Runner<P> {
-    /// Queues the settlements of a worker for the leader. They are dropped if the worker's session is over.
+    /// Queues the results that a worker has reported for its messages, to be sent to the leader. They are dropped if
+    /// the worker's session is over.
     pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
@@ -150,7 +155,7 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Sends all settlements, even if earlier batches are unconfirmed.
+    /// Sends all queued results of workers to the leader, even if earlier batches are unconfirmed.
     pub(super) fn flush_settlements(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
@@ -161,7 +166,7 @@ impl<P: Processes> Runner<P> {
 }
 
 impl HeldSession {
-    /// Sends a batch if it is full, or if all earlier batches are confirmed.
+    /// Sends the queued results of workers to the leader, if they fill a batch or all earlier batches are confirmed.
     pub(super) fn send_settlements(&mut self, voters: &Voters, now: BootTime) {
         while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.last_batch)) {
             self.send_batch(voters, now);

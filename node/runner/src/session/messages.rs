@@ -1,4 +1,5 @@
-//! Sends beats and observations to the voters, and handles their messages.
+//! Sends lease renewal requests (beats) and reports about runs (observations) to the voters, and handles their
+//! messages.
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use crate::messages::{ChildOrder, Processes};
 use crate::voters::{VoterEvent, Voters};
 
 impl<P: Processes> Runner<P> {
-    /// Runs once in each beat period. It requests a session, or sends a beat and repeats the overdue observations.
+    /// Runs once in each renewal interval. Without a session, it requests one. With a session, it asks to renew the
+    /// lease, and resends the reports that the leader has not confirmed in time.
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
-        // Each renewal is sent together with a ping, so that the guard wakes up only once. Without a renewal, this beat
-        // must send the ping. If beats are rare, it always sends one, because a later ping would detect a hung guard
-        // only after the end of the lease.
+        // Ping the guard to check that it does not hang. Each lease renewal also comes with a ping, so this one is
+        // skipped after a renewal, to wake the guard less often. With a long renewal interval it is never skipped,
+        // because the next ping would detect a hung guard only after the end of the lease.
         let may_skip_ping = self.times.beat <= self.times.lease / 8;
         if !(std::mem::take(&mut self.was_renewed) && may_skip_ping) {
             self.processes.order(ChildOrder::PingGuard(self.guard.ping(now)));
@@ -26,8 +28,8 @@ impl<P: Processes> Runner<P> {
         match &mut self.state {
             SessionState::Asking(_) => self.ask(now),
             SessionState::Held(session) => {
-                // A voter that still has queued messages gets no repeats. Those messages are not lost, and copies would
-                // only queue behind them.
+                // Resend unconfirmed reports only to voters whose send queue is empty. In any other queue the original
+                // may still be waiting, and a copy would only queue behind it.
                 let idle = self.voters.idle();
                 session.send_beat(&self.voters, now);
                 for (number, observation) in session.outbox.overdue(now, self.times.beat) {
@@ -84,7 +86,7 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         if let LeaderWord::Refused { nonce: _, why } = message {
-            // The request and its refusal repeat with each beat, so only a new reason is logged.
+            // The node repeats its session request until it is granted, so log a refusal only if its reason is new.
             if self.refusal.as_ref() != Some(&why) {
                 tracing::error!(why, "no session is granted");
                 self.refusal = Some(why);
@@ -92,8 +94,8 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         let SessionState::Held(session) = &mut self.state else { return Ok(()) };
-        // Only `Answer` and `Desired` show which voter leads. A former leader may still confirm an observation, and
-        // deliveries use a stream of their own.
+        // Treat the sender as the leader only if it renews the lease (`Answer`) or assigns runs (`Desired`). Other
+        // messages may come from a former leader, such as a late confirmation, or a delivery on its separate stream.
         if matches!(message, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
             session.follow(&self.voters, &voter);
         }
@@ -148,7 +150,7 @@ impl<P: Processes> Runner<P> {
         Ok(())
     }
 
-    /// Reports an observation at once, or stores it for the next session.
+    /// Sends a report about a run to the cluster. If the node has no session, the report is stored for the next one.
     pub(super) fn observe(&mut self, observation: Observation) {
         let now = self.processes.now();
         match &mut self.state {
@@ -159,7 +161,8 @@ impl<P: Processes> Runner<P> {
 }
 
 impl HeldSession {
-    /// Notes which voter leads. A new leader gets all unconfirmed observations, because the old one may have lost them.
+    /// Notes which voter is the leader. A new leader is sent all unconfirmed reports, because the old one may have lost
+    /// them.
     fn follow(&mut self, voters: &Voters, leader: &NodeName) {
         if self.leader.as_ref() != Some(leader) {
             self.leader = Some(leader.clone());
@@ -167,8 +170,9 @@ impl HeldSession {
         }
     }
 
-    /// Sends a beat. While the leader answers, only it gets the beats, so that a thousand runners cost the other voters
-    /// little. All voters get [`RunnerWord::Holds`] whenever it changes.
+    /// Sends a request to renew the lease. While the leader answers, most requests go only to it, so that a thousand
+    /// nodes cost the other voters little. Also tells all voters the newest delivery that this node has received
+    /// ([`RunnerWord::Holds`]), if that has changed.
     fn send_beat(&mut self, voters: &Voters, now: BootTime) {
         let leader = self.leads(now).cloned();
         let SentBeat { number, answered, answered_age } = self.lease.beat(now);
@@ -185,11 +189,11 @@ impl HeldSession {
         }
     }
 
-    /// Sends an observation, and returns its number. An observation about a surviving run waits until the adoption was
-    /// reported, and the result is then 0.
+    /// Sends a report to the cluster, and returns its sequence number. If the report is about a run from an older
+    /// session, and this session has not yet announced that it takes that run over, it is stored and 0 is returned.
     ///
-    /// While the leader answers, only the leader gets the observation. A new leader gets all unconfirmed observations
-    /// as soon as the runner learns of it.
+    /// While the leader answers, only the leader gets the report. A new leader is sent all unconfirmed reports as soon
+    /// as this node learns of it.
     pub(super) fn observe(&mut self, voters: &Voters, now: BootTime, observation: Observation) -> u64 {
         if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
             return 0;
@@ -200,7 +204,7 @@ impl HeldSession {
         number
     }
 
-    /// Sends an observation together with the next one, but no later than after `delay`.
+    /// Queues a report for the cluster. It is sent together with the next report, or after `delay` if none comes.
     pub(super) fn observe_within(&mut self, delay: Duration, voters: &Voters, now: BootTime, observation: Observation) {
         if delay.is_zero() || self.adoption.is_some() {
             self.observe(voters, now, observation);
@@ -227,14 +231,15 @@ impl HeldSession {
 
     /// The leader. Returns `None` if it is unknown, or has been silent for so long that another voter may lead.
     fn leads(&self, now: BootTime) -> Option<&NodeName> {
-        // A leader that answers late still counts as the leader until the lease is in danger. If all runners sent their
-        // beats to all voters because the leader is slow, that would make an overload worse.
+        // Keep trusting a leader whose answers are slow but still arrive, until the lease is in danger. Otherwise all
+        // nodes would send their renewal requests to all voters, which would make an overload worse.
         let age = self.lease.age(now);
         let silence = self.renewed_at.map_or(age, |at| now.since(at));
         self.leader.as_ref().filter(|_| silence < self.leader_timeout && age < self.leader_timeout * 3)
     }
 
-    /// The only voter that should get an observation. Large ones go to the last known leader even if it is silent.
+    /// The voter to which a report goes, or `None` to send it to all voters because the leader is unknown or silent.
+    /// Workers' results can be large, so they go only to the last known leader even if it is silent.
     fn receiver(&self, observation: &Observation, now: BootTime) -> Option<&NodeName> {
         if is_large(observation) { self.leader.as_ref() } else { self.leads(now) }
     }
@@ -244,12 +249,13 @@ impl HeldSession {
         self.receiver(observation, now).is_none_or(|leader| leader == voter)
     }
 
-    /// The message that names the current session and its newest delivery.
+    /// Builds the message that tells a voter this node's session, and the number of the newest mailbox delivery that
+    /// the node has received.
     fn holds(&self) -> RunnerWord {
         RunnerWord::Holds { session: self.id, hand: self.mail.newest(), window: None }
     }
 
-    /// Sends the session and all unconfirmed observations to a voter that may have missed them.
+    /// Sends the session's id and all unconfirmed reports to a voter that may have missed them.
     fn resend_unconfirmed(&self, voters: &Voters, to: &NodeName) {
         voters.send_to(to, &self.holds());
         for (number, observation) in self.outbox.unconfirmed() {
@@ -258,8 +264,8 @@ impl HeldSession {
     }
 }
 
-/// Once in this many beats, all voters get the beat and [`RunnerWord::Holds`]. An earlier message may have been lost,
-/// and the next leader should already know the session.
+/// Lease renewal requests normally go only to the leader. Once in this many, all voters get the request and
+/// [`RunnerWord::Holds`], so that a future leader knows the session even if an earlier message was lost.
 const BROADCAST_EVERY: u64 = 25;
 
 fn is_large(observation: &Observation) -> bool {

@@ -1,4 +1,5 @@
-//! Stores the runner's observations until the leader confirms them, so that lost ones can be sent again.
+//! Stores the node's reports about its runs (observations) until the leader confirms them, so that lost ones can be
+//! sent again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,23 +8,24 @@ use pando_node_guard::BootTime;
 use pando_protocol::mail::Settlement;
 use pando_protocol::session::Observation;
 
-/// The most observations that one beat sends again, so that they do not crowd out the beats.
+/// The most unconfirmed reports that are resent at once, so that they do not crowd out the requests to renew the lease.
 const MAX_RESENDS_AT_ONCE: usize = 256;
-/// The timeout for sending settlements again grows by [`TRANSFER_TIME`] for each block of this many unconfirmed bytes.
-/// Early copies would only fill a slow link.
+/// Workers' results can be large, so the node waits longer before it resends them: [`TRANSFER_TIME`] more for each
+/// block of this many unconfirmed bytes. On a slow link, the original may still be on its way.
 const TRANSFER_BYTES: usize = 64 << 10;
 /// The time in which [`TRANSFER_BYTES`] reach the leader and the other voters over links of 10 Mbit/s.
 const TRANSFER_TIME: Duration = Duration::from_millis(250);
-/// The upper limit for the extra timeout of settlements, which doubles with each repetition. A new stream or a new
-/// leader gets the settlements at once.
+/// The most extra time that large results of workers get for their transfer before they are resent. That extra time
+/// doubles with each resend. After a reconnect or a change of leader, they are resent at once.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(20);
 
-/// The numbered observations that the cluster has not confirmed.
+/// The numbered reports of this node that the cluster has not confirmed yet.
 #[derive(Debug, Default)]
 pub struct Outbox {
     waiting: VecDeque<SentObservation>,
     last: u64,
-    /// The first delayed observation, and the time by which it must be sent. All later ones are delayed too.
+    /// The number of the first report that is held back for batching, and the time by which it must be sent. All later
+    /// reports are held back with it.
     held: Option<(u64, BootTime)>,
 }
 
@@ -38,7 +40,8 @@ struct SentObservation {
 }
 
 impl Outbox {
-    /// Numbers and stores an observation that the caller sends at `now`.
+    /// Gives a report the next sequence number, and stores it as sent at `now`. Returns the number and the report for
+    /// sending.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
         debug_assert!(
             self.waiting.front().is_none_or(|oldest| oldest.number + self.waiting.len() as u64 == self.last + 1),
@@ -54,26 +57,27 @@ impl Outbox {
         (self.last, observation)
     }
 
-    /// Numbers and stores an observation, but delays it. It is sent with the next observation, or at `until`.
+    /// Numbers and stores a report, but holds it back for batching. It must be sent with the next report, or at
+    /// `until`.
     pub fn hold(&mut self, observation: Observation, now: BootTime, until: BootTime) {
         let (number, _) = self.push(observation, now);
         let (first, earliest) = self.held.unwrap_or((number, until));
         self.held = Some((first, earliest.min(until)));
     }
 
-    /// The time by which the delayed observations must be sent.
+    /// The time by which the reports that are held back for batching must be sent.
     pub fn held_until(&self) -> Option<BootTime> {
         self.held.map(|(_, until)| until)
     }
 
-    /// Returns the delayed observations in order. The caller must send them.
+    /// Returns the reports that were held back for batching, in order. They count as sent from now on.
     pub fn release(&mut self) -> Vec<(u64, Observation)> {
         let Some((first, _)) = self.held.take() else { return Vec::new() };
         let held = self.unconfirmed().skip_while(|(number, _)| *number < first);
         held.map(|(number, observation)| (number, observation.clone())).collect()
     }
 
-    /// Drops the observations up to `through`, which the cluster has applied.
+    /// Drops the reports with sequence numbers up to `through`, which the cluster has applied.
     pub fn applied(&mut self, through: u64) {
         while self.waiting.front().is_some_and(|sent| sent.number <= through) {
             self.waiting.pop_front();
@@ -85,8 +89,8 @@ impl Outbox {
         self.waiting.iter().map(|sent| (sent.number, &sent.observation))
     }
 
-    /// Returns the oldest observations that are still unconfirmed `after` they were sent. The caller must send them
-    /// again.
+    /// Returns the oldest reports that have been unconfirmed for at least `after` since they were last sent, and marks
+    /// them as resent at `now`. Large results of workers get extra time.
     pub fn overdue(&mut self, now: BootTime, after: Duration) -> Vec<(u64, Observation)> {
         let mut bytes = 0;
         let overdue = self.waiting.iter_mut().take(MAX_RESENDS_AT_ONCE).filter(|sent| {

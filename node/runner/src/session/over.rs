@@ -1,5 +1,5 @@
-//! Ends a session. The guard kills its processes, except for the runs that survive a disconnect. The next session
-//! adopts those.
+//! Ends a session. The guard kills its processes, except for the runs whose `on_disconnect` lets them continue. The
+//! next session takes those runs over.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use super::{HeldSession, Runner, SessionState};
 use crate::lease::loss::Circumstances;
 use crate::messages::{ChildOrder, Processes};
 
-/// The runner waits this long for the processes of an old session to be gone. It then requests a new session without
-/// that proof, if the guard answers. In that case the processes have got SIGKILL, and only the kernel delays their end.
+/// After a session has ended, the node waits this long for its processes to be gone. It then requests a new session
+/// anyway, provided that the guard still answers. In that case the guard has sent them SIGKILL, and only the kernel
+/// delays their end.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 
 impl<P: Processes> Runner<P> {
@@ -23,7 +24,8 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &self.state else { return };
         let now = self.processes.now();
         if session.lease.is_over(now) {
-            // The guard has not reported its fence yet, because that report would have ended the session already.
+            // Begin to wait for the guard's report that it killed the children. That report cannot have arrived yet,
+            // because it would have ended the session already.
             self.guard.expect_fence(session.id, now);
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
@@ -36,8 +38,7 @@ impl<P: Processes> Runner<P> {
         let not_before = now.plus(LINGER_LIMIT);
         let after_ping = self.guard.last_ping();
         let asking = PendingSession::after_session((self.random)(), not_before, after_ping);
-        // The session needs no kill time any more. The answer to the next ping proves that the guard has ended the
-        // session.
+        // Stop waiting for the guard to confirm a renewal of this session's lease. Pings still detect a hung guard.
         self.guard.settled_kill_time();
         if let SessionState::Held(session) = std::mem::replace(&mut self.state, SessionState::Asking(asking)) {
             self.processes.order(ChildOrder::EndSession(session.id));
@@ -45,7 +46,8 @@ impl<P: Processes> Runner<P> {
                 self.note_loss(&session);
             }
             self.lingering.insert(session.id);
-            // Further results of these workers are dropped, so the runner can resume reading from them.
+            // If reading from the workers was paused because too many results were unconfirmed, resume it. The session
+            // is over, so further results are dropped and cannot pile up.
             if session.mail.is_holding_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
@@ -69,7 +71,8 @@ impl<P: Processes> Runner<P> {
         *self.losses.entry(reason).or_default() += 1;
     }
 
-    /// Reports which surviving runs this session adopts, as soon as all other processes of the older sessions are gone.
+    /// Tells the cluster which runs this session takes over from older sessions. It does nothing until the session is
+    /// recorded on disk and all other processes of the older sessions are gone.
     pub(super) fn report_adoption(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
@@ -87,7 +90,8 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// The current session, and all older ones to which the cluster may still assign a run that this process started.
+    /// The current session, and the older ones under which the cluster may still list a run that this node process
+    /// started.
     pub(super) fn own_sessions(&self) -> Vec<SessionId> {
         let mut sessions = self.left();
         if let SessionState::Held(session) = &self.state {

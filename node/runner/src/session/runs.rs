@@ -24,10 +24,10 @@ pub struct SessionRuns {
     delayed: BTreeSet<Incarnation>,
     /// How the last run of each path ended.
     exits: BTreeMap<Path, LastExit>,
-    /// The log index of the newest desired state that the runner has acted on.
+    /// The Raft log index of the newest list of assigned runs that this node has acted on.
     acted_on: u64,
-    /// The orphaned runs, which still exist here although the cluster may have given them up. Their paths, ports and
-    /// slots are taken until they have ended.
+    /// The runs that still exist here although the cluster may have replaced them, for example during an outage. New
+    /// runs cannot use their paths, ports and slots until they have ended.
     orphaned: BTreeSet<Incarnation>,
     health: LocalHealth,
     /// The capacity of the node.
@@ -40,7 +40,8 @@ struct LastExit {
     incarnation: Incarnation,
     /// When the run ended. The delay before the next run counts from this time.
     at: Instant,
-    /// The run's last lines of standard error. If the next run ends with the same lines, they are not sent again.
+    /// The run's last lines of standard error. If the child's next run ends with the same lines, its exit report omits
+    /// them, because the cluster has them already.
     stderr: Option<String>,
 }
 
@@ -57,12 +58,12 @@ struct SessionRun {
     /// Whether the run survives the end of its session.
     outlives: Outlives,
     restarts: RestartMemory,
-    /// The start time and the assignment, while the run waits for its start.
+    /// While the run waits to start, the time at which it is due and the leader's order for it.
     start: Option<(Instant, Wanted)>,
 }
 
-/// A start begins this long before its delay is over. Creating the reaper and the process takes at least that long, and
-/// so did noticing the last exit. The time between the two programs is therefore still the full delay.
+/// A restart begins this long before its backoff delay is over. Noticing the previous exit and creating the new process
+/// take at least this long, so the real gap between the two processes is still the full delay.
 const STARTS_TAKE: Duration = Duration::from_millis(1);
 
 impl SessionRun {
@@ -73,25 +74,27 @@ impl SessionRun {
         Self { path, after: None, delay, state, spec: None, outlives, restarts, start: None }
     }
 
-    /// Whether the run may start only after the log shows that the session was begun.
+    /// Whether the run must not start until the Raft log shows that this node uses its session. Such a run can outlive
+    /// the lease, so the cluster has to know that it may exist.
     fn needs_known_session(&self) -> bool {
         matches!(self.outlives, Outlives::Always | Outlives::Until(_))
     }
 }
 
 impl SessionRuns {
-    /// Whether to act on a desired state. A state that is older than the last one is ignored.
+    /// Whether to act on this list of assigned runs from the leader. It is refused if its log index is older than that
+    /// of the last accepted list.
     pub fn admit(&mut self, desired: &Desired) -> bool {
         let admitted = desired.index >= self.acted_on;
         self.acted_on = self.acted_on.max(desired.index);
         admitted
     }
 
-    /// Applies the changes that lead to a desired state with `named` runs. It forgets the runs that are gone, and
-    /// returns the local state of the changed ones.
+    /// Accepts an incremental update to the leader's list of runs for this node. `named` is the length of the list
+    /// after the update. This forgets the runs that left the list, and returns the local state of the changed ones.
     ///
-    /// It returns `None` and changes nothing if the caller must compare the whole state. That happens if the changes
-    /// build on another state than the last one, or if a local run would be left that the new state does not name.
+    /// It returns `None` and changes nothing if the whole list must be compared instead. That happens if the update
+    /// builds on another list than the last one, or if this node would keep a run that the new list lacks.
     pub fn step(&mut self, changes: &DesiredChanges, named: usize) -> Option<BTreeMap<Incarnation, (Path, Local)>> {
         let DesiredChanges { since, changed, gone } = changes;
         let wanted = changed.run.iter().map(|wanted| (&wanted.path, wanted.incarnation));
@@ -114,13 +117,14 @@ impl SessionRuns {
         Some(touched)
     }
 
-    /// The local state of each run, as input for the plan.
+    /// The path and local state of each run, which `plan` compares with the leader's list to decide what to start or
+    /// stop.
     pub fn states(&self) -> BTreeMap<Incarnation, (Path, Local)> {
         self.runs.iter().map(|(number, held)| (*number, (held.path.clone(), held.state))).collect()
     }
 
-    /// Forgets the ended runs that `desired` no longer names, because no later state will name them again. Also forgets
-    /// the last exit of each path that has no further run on this node.
+    /// Forgets the ended runs that the leader no longer lists in `desired`, because it will never list them again. Also
+    /// forgets the last exit of each path that has no further run on this node.
     pub fn forget(&mut self, desired: &Desired) {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, &wanted.path));
         let named: BTreeMap<Incarnation, &Path> =
@@ -178,8 +182,8 @@ impl SessionRuns {
         changed
     }
 
-    /// When the next start is due. Runs that need the log to show that the session was begun count only if
-    /// `is_session_known` is true.
+    /// When the next start is due. `is_session_known` says whether the Raft log shows that this node uses its session.
+    /// Until it does, runs with `on_disconnect = "keep"` or `stop_after` may not start, and are left out.
     pub fn next_start(&self, is_session_known: bool) -> Option<Instant> {
         let taken = self.taken_by_orphans();
         let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
@@ -189,7 +193,8 @@ impl SessionRuns {
         starts.filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted))).map(|(at, _)| *at).min()
     }
 
-    /// Takes the runs whose start is due, and marks them as running. `is_session_known` is as for [`Self::next_start`].
+    /// Takes the runs whose start is due, and marks them as running. Runs with `on_disconnect = "keep"` or `stop_after`
+    /// are taken only if `is_session_known`, which says that the Raft log shows that this node uses its session.
     pub fn take_due(&mut self, now: Instant, is_session_known: bool) -> Vec<Wanted> {
         let mut due = Vec::new();
         let mut taken = self.taken_by_orphans();
@@ -223,8 +228,9 @@ impl SessionRuns {
         }
     }
 
-    /// Notes that all processes of a run are gone. Returns false if the run does not belong to this session. If the
-    /// last lines in `exit` equal those of the previous run, they are removed, because the cluster has them already.
+    /// Notes that all processes of a run are gone. Returns false if the run does not belong to this session. If `exit`
+    /// has the same standard error as the child's previous run, that text is removed, because the cluster has it
+    /// already.
     pub fn exited(&mut self, path: &Path, number: Incarnation, at: Instant, exit: Option<&mut Exit>) -> bool {
         let Some(held) = self.runs.get_mut(&number) else { return false };
         held.restarts.is_wanted = held.state == Local::Running;
@@ -241,10 +247,11 @@ impl SessionRuns {
         true
     }
 
-    /// Forgets all runs that do not survive the session. A surviving run stays if it is alive, if it may restart
-    /// without a session, or if it has ended and is in `unreported`. Any desired state of the next session counts as
-    /// new.
+    /// At the end of a session, forgets all runs except those whose `on_disconnect` lets them continue. Such a run
+    /// stays if it is running or stopping, or waits for a start that needs no session. If it has ended, it stays only
+    /// if it is in `unreported`, the runs with reports that the cluster has not confirmed.
     pub fn retain_survivors(&mut self, unreported: &BTreeSet<Incarnation>) {
+        // Reset the log index, so that the next session's first list of assigned runs is accepted.
         self.acted_on = 0;
         let taken = self.taken_by_orphans();
         let is_free = |(_, wanted): &(Instant, Wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted));

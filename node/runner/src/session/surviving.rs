@@ -5,9 +5,9 @@
 //!   Held(s1) ── s1 is over ──► Asking ── s2 is granted ──► Held(s2) with an Adoption ── it is applied ──► Held(s2)
 //! ```
 //!
-//! The new session first reports which runs it adopts, and only then what happened to them. Until the cluster has
-//! applied that report, the desired state does not name these runs. The runner neither stops them for that reason nor
-//! starts them again.
+//! The new session first reports which runs it takes over (the *adoption*), and only then what happened to them. Until
+//! the cluster has applied that report, the leader's list of runs for this node lacks them. The node neither stops them
+//! for that reason nor starts them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,24 +19,25 @@ use pando_supervision::desired::{Action, Local, plan};
 
 use super::runs::SessionRuns;
 
-/// The restarts of one run that are reported one by one. Further ones only raise the count of the newest report, so a
-/// crash loop needs no more memory in a longer outage.
+/// The most restart reports that are stored for one run while the node is cut off. Further restarts are merged into the
+/// newest report, which counts them, so a crash loop cannot fill the memory during a long outage.
 const MAX_RESTART_REPORTS: usize = 16;
 
-/// The runs that have survived a session, while the runner has no new one.
+/// The runs that continue after their session has ended because of their `on_disconnect`, while the node has no new
+/// session.
 #[derive(Debug, Default)]
 pub struct SurvivingRuns {
-    /// The surviving runs, including ended ones whose exit the cluster may not know.
+    /// The runs that outlived their session, including ended ones whose exit the cluster may not know.
     pub runs: SessionRuns,
-    /// The observations about these runs that the cluster may not have, in order.
+    /// The reports about the surviving runs that the cluster may not have received, in order.
     unreported: Vec<Observation>,
-    /// The ended sessions to which the cluster may still assign these runs.
+    /// The ended sessions under which the cluster may still list the surviving runs.
     sessions: BTreeSet<SessionId>,
 }
 
 impl SurvivingRuns {
-    /// Collects the surviving runs of a session that is over. `unconfirmed` holds the session's unconfirmed
-    /// observations.
+    /// Collects the runs that outlive a session that has ended. `unconfirmed` has the reports that the cluster did not
+    /// confirm. Those about the collected runs are kept, to be sent again under the next session.
     pub fn of(
         session: SessionId,
         mut runs: SessionRuns,
@@ -57,12 +58,12 @@ impl SurvivingRuns {
         Self { runs, unreported, sessions }
     }
 
-    /// The ended sessions to which the cluster may still assign a surviving run.
+    /// The ended sessions under which the cluster may still list a run that has outlived them.
     pub fn sessions(&self) -> &BTreeSet<SessionId> {
         &self.sessions
     }
 
-    /// Stores an observation about a surviving run for the next session.
+    /// Stores a report about a run while the node has no session, to be sent under the next one.
     pub fn note(&mut self, mut observation: Observation) {
         let run = run_of(&observation).map(|(_, incarnation)| incarnation);
         let is_about_it = |earlier: &Observation| run_of(earlier).map(|(_, incarnation)| incarnation) == run;
@@ -77,7 +78,8 @@ impl SurvivingRuns {
                     .retain(|earlier| !(is_about_it(earlier) && matches!(earlier, Observation::Rechecked { .. })));
             }
             Observation::Restarted(restart) => {
-                // The other observations were about the process that has ended, so only the restarts stay.
+                // The run has restarted, so drop the stored reports about its previous process. Only its earlier
+                // restarts still need to be reported.
                 self.unreported.retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
                 if self.unreported.iter().filter(|earlier| is_about_it(earlier)).count() >= MAX_RESTART_REPORTS
                     && let Some(newest) = self.unreported.iter().rposition(is_about_it)
@@ -92,7 +94,8 @@ impl SurvivingRuns {
         self.unreported.push(observation);
     }
 
-    /// Passes the runs to a new session, with the adoption that it must report.
+    /// Passes the runs that outlived the last session on to a new one. Also returns the record of this takeover, which
+    /// the new session must report to the cluster, or `None` if there are no such runs.
     pub fn hand_over(self) -> (SessionRuns, Option<Adoption>) {
         if self.sessions.is_empty() {
             debug_assert!(self.runs.is_empty(), "a run passes to a new session only through an adoption");
@@ -103,15 +106,16 @@ impl SurvivingRuns {
     }
 }
 
-/// The surviving runs that a session takes over from older sessions. This value exists until the cluster has applied
-/// the report of the adoption.
+/// The takeover by a new session of the runs that outlived older sessions. This value exists until the cluster has
+/// applied the report of the takeover.
 #[derive(Debug)]
 pub struct Adoption {
     sessions: BTreeSet<SessionId>,
     runs: BTreeMap<Incarnation, Path>,
-    /// The observations about these runs that must wait until the adoption is reported.
+    /// The reports about the adopted runs, which must wait until the cluster was told that this session takes them
+    /// over.
     unreported: Vec<Observation>,
-    /// The observation number of the adoption's report, once it is sent.
+    /// The sequence number of the report that announces the takeover to the cluster, once it is sent.
     report_number: Option<u64>,
 }
 
@@ -121,7 +125,8 @@ impl Adoption {
         &self.sessions
     }
 
-    /// Stores an observation about an adopted run if the report has not been sent yet. Returns whether it did.
+    /// Holds back a report about a run from an older session, if the cluster has not yet been told that this session
+    /// takes the run over. Returns whether the report was held back.
     pub fn holds_back(&mut self, observation: &Observation) -> bool {
         let is_ours = run_of(observation).is_some_and(|(_, incarnation)| self.runs.contains_key(&incarnation));
         let waits = is_ours && self.report_number.is_none();
@@ -131,9 +136,9 @@ impl Adoption {
         waits
     }
 
-    /// Returns the report of the adoption, followed by the stored observations. The caller must then call
-    /// [`Self::set_report_number`]. Returns nothing if the report was sent before, or if other processes of the older
-    /// sessions may still run.
+    /// Returns the report that this session takes over the runs of older sessions, followed by the held-back reports
+    /// about those runs. Pass the sequence number of the first to [`Self::set_report_number`]. Returns nothing if it
+    /// was sent before, or if an older session is in `lingering` and so may still have other processes.
     pub fn take_reports(&mut self, lingering: &BTreeSet<SessionId>) -> Vec<Observation> {
         if self.report_number.is_some() || !self.sessions.is_disjoint(lingering) {
             return Vec::new();
@@ -156,13 +161,15 @@ impl Adoption {
         self.report_number = Some(number);
     }
 
-    /// Whether the report of the adoption is among the observations up to `through`.
+    /// Whether the cluster has applied the takeover of the runs, given that it has applied all reports up to the
+    /// sequence number `through`.
     pub fn is_applied(&self, through: u64) -> bool {
         self.report_number.is_some_and(|report_number| report_number <= through)
     }
 }
 
-/// Works like [`plan`], but does not stop an adopted run only because the desired state does not name it yet.
+/// Computes the starts and stops that make `runs` match `desired`, as [`plan`] does. A run that is being taken over
+/// from an older session is stopped only on an explicit order, because `desired` may not list it yet.
 pub fn plan_with(desired: &Desired, runs: &SessionRuns, adoption: Option<&Adoption>) -> Vec<Action> {
     let mut actions = plan(desired, &runs.states());
     if let Some(adoption) = adoption {

@@ -41,7 +41,8 @@ enum Order {
     HoldWorkers(bool),
     EndSession(SessionId),
     KillGuard,
-    /// The run, the session from which its limit counts, and its grace period.
+    /// A `stop_after` limit for the guard: the run, the session whose renewals restart that timer, and the grace
+    /// period.
     Limit(u64, SessionId, Duration),
 }
 
@@ -57,11 +58,12 @@ struct SimulatedProcesses {
 /// The behavior of the simulated guard. It reports a session as gone only if the test sends that event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Guard {
-    /// The guard confirms kill times, answers pings and fences.
+    /// The guard confirms lease renewals, answers pings, and reports that it killed the children when the lease runs
+    /// out.
     Works,
-    /// The guard confirms kill times and answers pings, but never fences.
+    /// The guard confirms lease renewals and answers pings, but never kills the children when the lease runs out.
     Forgets,
-    /// The guard answers pings, but confirms no kill time.
+    /// The guard answers pings, but confirms no lease renewal.
     Ignores,
     /// The guard does nothing.
     Hangs,
@@ -266,8 +268,8 @@ impl World {
         self.leader_sends(LeaderWord::Desired(Desired { session, index, run, end })).await;
     }
 
-    /// The runner's next message other than `Beat`, `Holds` and `Build`. Beats are answered meanwhile, if `answers` is
-    /// set.
+    /// Waits for the node's next message to the leader, skipping `Beat`, `Holds` and `Build`. If `self.answers` is set,
+    /// each `Beat` (a request to renew the lease) is answered meanwhile.
     async fn message(&mut self) -> RunnerWord {
         loop {
             match self.messages.recv().await.expect("the runner has ended") {
@@ -280,7 +282,7 @@ impl World {
         }
     }
 
-    /// The session and the number of the next beat. This does not answer the beat.
+    /// Waits for the node's next request to renew its lease, and returns its session and number without answering it.
     async fn next_beat(&mut self) -> (SessionId, u64) {
         loop {
             if let RunnerWord::Beat { session, number, .. } = self.messages.recv().await.expect("the runner has ended")
@@ -334,7 +336,8 @@ impl World {
         }
     }
 
-    /// Lets this much time pass, and returns the messages that the runner has sent, except for beats.
+    /// Lets this much time pass, and returns the messages that the node has sent to the leader, except for routine ones
+    /// such as lease renewal requests.
     async fn pass(&mut self, time: Duration) -> Vec<RunnerWord> {
         let until = Instant::now() + time;
         let mut messages = Vec::new();
@@ -353,8 +356,8 @@ impl World {
         tokio::time::timeout(Duration::from_secs(60), running).await.expect("it does not end").unwrap()
     }
 
-    /// Reports that the guard and all its processes are gone, and returns the failure of the guard that the runner ends
-    /// with.
+    /// Simulates that the guard and all children are gone. The runner must then end with an error, and this returns the
+    /// guard's failure that the error names.
     async fn ends_without_guard(&mut self) -> Silence {
         self.happens(ChildEvent::GuardLost { nothing_left: true }).await;
         match self.ended().await {

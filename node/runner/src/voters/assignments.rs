@@ -1,4 +1,4 @@
-//! The whole desired state of a node, put together from the changes that one voter has sent.
+//! Rebuilds the whole list of runs that the leader assigns to this node from the incremental changes that it sends.
 
 use imbl::OrdMap;
 use pando_protocol::ids::{Incarnation, SessionId};
@@ -17,7 +17,7 @@ impl Assignments {
         all
     }
 
-    /// Applies the changes that lead to the next desired state.
+    /// Applies an incremental update from the leader, which adds, changes and removes runs.
     pub fn change(&mut self, changes: &DesiredChanges) {
         for gone in &changes.gone {
             self.0.remove(gone);
@@ -30,7 +30,7 @@ impl Assignments {
         self.0.len()
     }
 
-    /// The whole desired state, as the leader would have sent it.
+    /// Builds the complete list of runs for this node, as the leader would have sent it in one message.
     pub fn whole(&self, session: SessionId, index: u64) -> Desired {
         let mut desired = gather(session, index, self.0.values().cloned());
         desired.run.sort_by(|a, b| a.path.cmp(&b.path));

@@ -1,21 +1,23 @@
-//! Splits a stream of bytes into lines, and long or slow lines into parts.
+//! Splits a child's output into lines. A line that is too long, or whose end takes too long to arrive, is split
+//! further.
 
 use tokio::time::Instant;
 
 use crate::logs::LINE_BYTES;
 use crate::logs::writer::LinePart;
 
-/// Holds the bytes of the current line that have not been passed on.
+/// Splits a stream into lines, and buffers the bytes of the unfinished last line.
 #[derive(Debug, Default)]
 pub struct Splitter {
     line: Vec<u8>,
     waiting_since: Option<Instant>,
-    /// Whether a part of the current line has been passed on.
+    /// Whether the beginning of the unfinished line was already returned, without waiting for its line break.
     has_begun: bool,
 }
 
 impl Splitter {
-    /// The lines and parts that these bytes complete. Each has at most [`LINE_BYTES`].
+    /// Adds bytes of the stream, and returns the lines that are now complete. A line of more than [`LINE_BYTES`] is
+    /// returned in several pieces.
     pub fn push(&mut self, bytes: &[u8]) -> Vec<LinePart> {
         let mut parts = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -37,8 +39,8 @@ impl Splitter {
         self.waiting_since
     }
 
-    /// Takes the waiting bytes as a part of a line that continues later. An incomplete UTF-8 character stays for the
-    /// next part.
+    /// Returns the buffered beginning of an unfinished line, marked as continuing. An incomplete UTF-8 character at its
+    /// end stays in the buffer.
     pub fn flush(&mut self) -> Option<LinePart> {
         let most = self.line.len().min(LINE_BYTES);
         let incomplete = self.line[..most].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());

@@ -1,7 +1,7 @@
 //! Restarts runs with `on_disconnect = "continue"` while the node is cut off from the cluster.
 //!
-//! After the node has reconnected, the cluster may have given up some of its runs. New runs wait for the paths, ports
-//! and slots that these *orphaned* runs still use.
+//! After the node has reconnected, the cluster may already have replaced some of its runs. New runs wait for the paths,
+//! ports and slots that these *orphaned* runs still use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use pando_supervision::state::intensity::{delay, pseudo_random};
 
 use super::{SessionRun, SessionRuns};
 
-/// The state that determines the next local restart of a run.
+/// The facts from which a node that is cut off from the cluster decides whether and when to restart a run by itself.
 #[derive(Debug, Default)]
 pub(super) struct RestartMemory {
     /// Whether the process ended without a stop order from the cluster or from the node's shutdown.
@@ -27,22 +27,22 @@ pub(super) struct RestartMemory {
     delays: u32,
 }
 
-/// The liveness of the runs with `on_disconnect = "continue"`. Only one unhealthy worker of a pool restarts at a time,
-/// as in a connected cluster.
+/// Tracks the failed liveness checks of runs with `on_disconnect = "continue"`, which the node restarts by itself while
+/// it is cut off. As in a connected cluster, only one unhealthy worker of a pool restarts at a time.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     /// The runs that fail their check and have not been stopped.
     failing: BTreeMap<Incarnation, String>,
-    /// The runs that this node is stopping, each with its failure.
+    /// The runs that this node is stopping for a failed liveness check, each with the error of that check.
     stopped: BTreeMap<Incarnation, String>,
-    /// The runs that this node has stopped and that have not been checked since, each with its pool or its own path. No
-    /// other run of that pool is stopped meanwhile.
+    /// The runs that this node is restarting for a failed liveness check, until their next check. Each maps to the path
+    /// of its pool, or to its own path if it has none. No other run of that pool is stopped meanwhile.
     turns: BTreeMap<Incarnation, Path>,
 }
 
 impl LocalHealth {
-    /// Notes that a process has ended. Returns the failed check if this node stopped the process for it. Otherwise the
-    /// run no longer blocks the other workers of its pool.
+    /// Notes that the process of a run has ended. If this node stopped it for a failed liveness check, this returns the
+    /// error of that check. After any other exit, the next unhealthy worker of the same pool may be restarted.
     pub fn ended(&mut self, number: Incarnation) -> Option<String> {
         self.failing.remove(&number);
         self.stopped.remove(&number).or_else(|| self.turns.remove(&number).and(None))
@@ -54,7 +54,8 @@ impl LocalHealth {
     }
 }
 
-/// The paths, ports and slots that orphaned runs use. A new run that needs any of them must wait.
+/// The paths, ports and slots of orphaned runs, which still exist here although the cluster may have replaced them. A
+/// new run that needs any of these must wait.
 #[derive(Default)]
 pub(super) struct TakenByOrphans {
     orphaned: BTreeSet<Incarnation>,
@@ -64,14 +65,15 @@ pub(super) struct TakenByOrphans {
 }
 
 impl TakenByOrphans {
-    /// Whether this run may start now. An orphaned run that restarts already has its path, ports and slots.
+    /// Whether this run may start without a conflict over its path, ports or slots with a run that the cluster may have
+    /// replaced. Such an old run may always restart itself, because it already holds those resources.
     pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
         let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
         self.orphaned.contains(incarnation)
             || (spec.slots <= self.free_slots && !self.paths.contains(path) && has_its_ports())
     }
 
-    /// Works like [`Self::admits`], and also takes the slots of the run.
+    /// Checks with [`Self::admits`] whether the run may start now. If so, subtracts its slots from the free ones.
     pub fn admit(&mut self, wanted: &Wanted) -> bool {
         let is_admitted = self.admits(wanted);
         if is_admitted && !self.orphaned.contains(&wanted.incarnation) {
@@ -87,13 +89,14 @@ impl SessionRuns {
         self.slots = slots;
     }
 
-    /// Marks a run as orphaned. The desired state no longer names it, and the caller is stopping it.
+    /// Marks a run that is being stopped because the leader no longer lists it. New runs cannot use its path, ports and
+    /// slots until it has ended.
     pub fn mark_orphaned(&mut self, number: Incarnation) {
         self.orphaned.insert(number);
     }
 
-    /// Notes that the log assigns the runs in `desired` to the current session. Returns the `stop_after` limits that
-    /// the caller must send to the guard.
+    /// Notes that the cluster has assigned the runs in `desired` to the current session. Returns the `stop_after`
+    /// limits to send to the guard: those that have changed, and those of runs that came from an older session.
     pub fn confirm(&mut self, desired: &Desired) -> Vec<(Incarnation, StopLimit)> {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
         let mut limits = Vec::new();
@@ -102,7 +105,8 @@ impl SessionRuns {
             let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
                 continue;
             };
-            // A run that is being stopped keeps its old limit, because the cluster's timer relies on that limit.
+            // Take the `stop_after` limit from the newest spec. A run that is being stopped keeps its old limit,
+            // because the cluster uses that one to compute when the run must be gone.
             let newest = if let Some(Outlives::Until(newest)) = newest { newest } else { *limit };
             if std::mem::replace(limit, newest) != newest || was_orphaned {
                 limits.push((number, newest));
@@ -111,8 +115,8 @@ impl SessionRuns {
         limits
     }
 
-    /// The resources that orphaned runs use. Returns `None` if there are no orphaned runs, or if no other run waits to
-    /// start.
+    /// The paths, ports and slots held by runs that the cluster may have replaced, but that still exist here. Returns
+    /// `None` if there are no such runs, or if no other run waits to start.
     pub(super) fn taken_by_orphans(&self) -> Option<TakenByOrphans> {
         if self.orphaned.is_empty() || self.delayed.iter().all(|number| self.orphaned.contains(number)) {
             return None;
@@ -142,7 +146,8 @@ impl SessionRuns {
         }
     }
 
-    /// Takes the unhealthy runs that may be stopped now, at most one for each pool. The caller stops their processes.
+    /// Returns the runs that must now be stopped for a failed liveness check, at most one for each pool, and marks them
+    /// as being stopped.
     pub fn take_unhealthy(&mut self) -> Vec<Incarnation> {
         let LocalHealth { failing, stopped, turns } = &mut self.health;
         let is_in = |number: &Incarnation, state| self.runs.get(number).is_some_and(|held| held.state == state);
@@ -184,7 +189,7 @@ impl SessionRuns {
         let spec = held.spec.clone().filter(|_| held.outlives == Outlives::AndRestarts)?;
         let (restart, backoff) = **spec.local_restarts.as_ref()?;
         let ended = self.exits.get(path).filter(|last| last.incarnation == *incarnation)?.at;
-        // The cluster may have learned of the exit, and may have assigned the next run already.
+        // Do not restart the run if the cluster has already learned of the exit and assigned the child's next run here.
         let has_successor = self.runs.values().any(|other| other.path == *path && other.state != Local::Over);
         if has_successor || !restarts_locally(&spec, restart, exit, held.restarts.failure.is_some()) {
             return None;
@@ -201,7 +206,8 @@ impl SessionRuns {
         held.state = Local::Waiting;
         held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
         self.delayed.insert(incarnation);
-        // Until the first desired state of a session arrives, the cluster may have given up the run.
+        // If the leader has not yet listed this node's runs under a current session, the cluster may have replaced this
+        // run. Mark it as orphaned, so that new runs wait for its path, ports and slots.
         self.orphaned.extend((self.acted_on == 0).then_some(incarnation));
         let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
         restart.failure = held.restarts.failure.take();

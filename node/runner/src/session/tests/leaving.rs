@@ -34,7 +34,8 @@ fn a_node_that_goes_stops_one_child_after_the_other_where_the_cluster_says_so() 
         for (count, last) in [3, 2, 1].into_iter().enumerate() {
             let run = (1..last).map(wanted).collect();
             world.desire(FIRST, 6 + count as u64, run, vec![last]).await;
-            // The stop takes longer than a lease. The runner does not hurry, because the leader answers.
+            // This child takes longer than a lease to stop. The node must not stop the others meanwhile, because the
+            // leader still answers and decides the order.
             assert_eq!(world.pass(LEASE * 2).await, []);
             assert_eq!(world.orders(), [Order::Stop(last)]);
             world.happens(exited(last)).await;

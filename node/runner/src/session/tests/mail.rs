@@ -1,4 +1,4 @@
-//! Tests of deliveries and settlements between a leader and workers.
+//! Tests of how a node passes messages from the leader to its workers, and their results back.
 
 use pando_protocol::mail::{Headers, Payload};
 use pando_protocol::spec::MailboxSpec;
@@ -162,8 +162,8 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
         for hand in 3_000..3_004 {
             world.happens(with_reply(hand, 400 << 10)).await;
         }
-        // The first settlement is sent at once. The other three fill a batch, so it does not wait, but only two of them
-        // fit into it.
+        // Of the four results of 400 KiB, the first is sent at once. The other three exceed the batch size of 1 MiB, so
+        // a second batch follows without waiting for a confirmation, with the two results that fit.
         for expected in [1, 2] {
             let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
             assert_eq!(batch.len(), expected);

@@ -3,7 +3,8 @@
 use super::*;
 
 impl World {
-    /// Starts a surviving run and an ordinary one under [`FIRST`], and lets the lease end.
+    /// Starts a run with `on_disconnect = "keep"` and an ordinary run under the session [`FIRST`], and lets its lease
+    /// end.
     async fn survive_one_session(&mut self) {
         self.grant(FIRST).await;
         self.desire(FIRST, 5, vec![surviving(1), wanted(2)], vec![]).await;
@@ -36,8 +37,8 @@ fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
         assert_eq!(world.observed().await, (SECOND, 1, expected));
         let expected = Observation::Started { path: path(), incarnation: Incarnation(1), pid: 9, is_ready: false };
         assert_eq!(world.observed().await, (SECOND, 2, expected), "what happened meanwhile is told after it");
-        // No desired state names the run until the cluster has applied the adoption. The runner must neither stop nor
-        // start it meanwhile.
+        // The leader does not list run 1 until the cluster has applied its move to the new session. The node must
+        // neither stop it nor start it again meanwhile.
         world.desire(SECOND, 8, vec![], vec![]).await;
         world.pass(BEAT / 2).await;
         world.desire(SECOND, 9, vec![surviving(1)], vec![]).await;
@@ -81,8 +82,8 @@ fn the_exit_of_a_surviving_run_between_two_sessions_is_reported_under_the_next()
         let (session, number, observation) = world.observed().await;
         assert!(matches!(observation, Observation::Exited { .. }), "{observation:?}");
         assert_eq!((session, number), (SECOND, 2));
-        // After the adoption and before the exit is applied, the cluster counts the run as running. The runner must not
-        // start it again.
+        // The cluster has applied the run's move to the new session, but not yet its exit, so the leader still lists
+        // it. The node must not start it again.
         world.desire(SECOND, 9, vec![surviving(1)], vec![]).await;
         world.applied(SECOND, 1).await;
         world.pass(BEAT).await;
@@ -98,7 +99,8 @@ fn an_adoption_names_every_session_that_the_run_may_belong_to() {
         world.answers = true;
         world.grant(SECOND).await;
         assert_eq!(world.observed().await.1, 1);
-        // The runner does not learn whether the adoption was applied.
+        // The second session loses its lease before the cluster confirms that it took over the run. So the run may
+        // belong to either session.
         world.answers = false;
         world.pass(LEASE + BEAT).await;
         world.happens(gone(SECOND)).await;
