@@ -5,9 +5,9 @@
 //!             ◄─ ready, settled, kill, stop sent, closed ──┘
 //! ```
 //!
-//! `WorkerState` makes the decisions. The task reads and writes many lines at a time, and never waits for the worker.
-//! The worker may have to wait for the task. While too many results are unconfirmed, the task reads nothing and the
-//! worker's timeouts pause.
+//! `WorkerState` makes the decisions, and the task does the I/O. The task reads and writes many lines at a time, and
+//! never waits for the worker. While the cluster has not confirmed enough of the earlier results, the task stops
+//! reading, so the worker may have to wait. The worker's timeouts are paused during that time.
 
 pub mod socket;
 pub mod state;
@@ -33,10 +33,11 @@ use crate::messages::{Reporter, RunReport};
 
 /// The most bytes in one read.
 const READ_BYTES: usize = 32 << 10;
-/// The most reads before the task handles other events. Together they read more than a socket can buffer.
+/// The most reads from a worker's socket before its task handles other events. That is enough to empty a full socket
+/// buffer.
 const READS_AT_ONCE: usize = 32;
-/// The time limit for reading the worker's last lines after its processes are gone. Only a process outside the run that
-/// was given the socket can hold it open longer.
+/// The time limit for reading a worker's last lines after its processes are gone. The socket normally closes at once.
+/// It stays open only if the worker has passed it to an unrelated process.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 
 enum WorkerOrder {
@@ -91,12 +92,14 @@ impl WorkerHandle {
         self.order(WorkerOrder::Deliver(deliveries));
     }
 
-    /// Asks the worker to stop. [`RunReport::StopSent`] follows, with this limit for the grace period.
+    /// Sends the worker a `stop` line, and then reports [`RunReport::StopSent`]. That report passes on `most`, the
+    /// upper limit for the worker's grace period.
     pub fn stop(&self, most: Option<Duration>) {
         self.order(WorkerOrder::Stop(most));
     }
 
-    /// Notes that all processes of the run are gone. [`RunReport::Closed`] follows.
+    /// Tells the task that all processes of the worker are gone. The task reads the worker's last lines, and then
+    /// reports [`RunReport::Closed`].
     pub fn ended(&self) {
         self.order(WorkerOrder::Ended);
     }
@@ -179,7 +182,8 @@ impl WorkerTask {
                     self.state.check_timeouts(Instant::now(), &mut outputs);
                     self.report_all(outputs);
                 }
-                // A run has only one connection, so replacing the state also removes the listening socket.
+                // Storing the connection drops the listening socket, which removes its file. A worker connects only
+                // once.
                 Wakeup::Connected(Ok(stream)) => self.connection = SocketState::Open(stream),
                 Wakeup::Connected(Err(error)) => {
                     tracing::warn!(incarnation = %self.incarnation, %error, "cannot accept the connection of a worker");
@@ -235,7 +239,8 @@ impl WorkerTask {
             match stream.try_write(&self.out[self.written..]) {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The worker no longer reads. The lines that it has sent are still read to their end.
+                // The write failed, so the worker no longer reads. Discard the output, but keep the socket open to read
+                // what the worker has already sent.
                 Err(_) => {
                     self.state.closed(Instant::now());
                     self.out.clear();
@@ -253,7 +258,8 @@ impl WorkerTask {
         self.state.closed(Instant::now());
     }
 
-    /// Reads the worker's last lines after its processes are gone, and reports its unsettled deliveries.
+    /// Reads the worker's last lines after its processes are gone, and reports the messages for which it has sent no
+    /// result.
     async fn end(mut self) {
         let rest = timeout(DRAIN_LIMIT, async {
             while matches!(self.connection, SocketState::Open(_)) {
@@ -283,7 +289,8 @@ impl WorkerTask {
         }
     }
 
-    /// Sends a report to the table of runs. The report is dropped if the node is shutting down.
+    /// Sends a report to the task that manages all runs of this node. The report is dropped if the node is shutting
+    /// down.
     fn report(&self, report: RunReport) {
         _ = self.report.send((self.incarnation, report));
     }
@@ -296,7 +303,8 @@ async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
     }
 }
 
-/// Waits until the socket is readable or writable, as far as the flags ask for that.
+/// Waits until the socket is readable (if `wants_read`) or writable (if `wants_write`). Never returns if neither is
+/// wanted, or if the socket is not open.
 async fn ready(connection: &SocketState, wants_read: bool, wants_write: bool) {
     let SocketState::Open(stream) = connection else { return std::future::pending().await };
     let interest = match (wants_read, wants_write) {

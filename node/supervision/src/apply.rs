@@ -20,7 +20,8 @@ use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_3;
 
-/// The most bytes of differences that one reply may list. The limit keeps the reply within one frame.
+/// The most bytes that the list of changed members may take in the reply to one request. This keeps the reply within
+/// one network frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
 
 /// Runs the timers that are due at `stamp`, and then `command`. The result is deterministic to the byte.
@@ -29,7 +30,8 @@ pub const DIFFERENCE_BYTES: usize = 2 << 20;
 /// `command` is a bug in Pando, and is not caught here. The caller must keep a clone of the state, restore it and
 /// answer with an internal error, in the same way on every voter.
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
-    // The commands of one log entry share a stamp. Only the first of them runs the timers that are due.
+    // Decide whether to run the due timers first. The commands of one log entry share a timestamp, and only the first
+    // of them runs the timers.
     let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
     let takes_step = takes_step && !matches!(command, Command::RestartCountdowns);
     // Cluster time never goes back, even if the clock of the leader lags.
@@ -97,7 +99,7 @@ impl Transition<'_> {
         {
             may_send_from(&self.cluster, node, child, &sending.to)?;
         }
-        // Messages move into the state, because copies would cost time and memory.
+        // Take the messages out of the request instead of cloning them, to save time and memory.
         let messages = request.sending_mut().map(|(_, messages)| std::mem::take(messages)).unwrap_or_default();
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
@@ -130,7 +132,8 @@ impl Transition<'_> {
             Operation::DeleteStates { from, keys } => moved(self.mail().delete_states(from, keys)?),
             Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),
         };
-        // After any change to trees or nodes, waiting children may need fewer slots, or more children may have to move.
+        // A change to trees or nodes may let a waiting child fit, or require a child to move. So try placement again
+        // after every request that is not about messages.
         if mail.is_none() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -138,7 +141,8 @@ impl Transition<'_> {
     }
 }
 
-/// Truncates the list of differences to [`DIFFERENCE_BYTES`]. The paths of one large tree can exceed that limit.
+/// Truncates the reply's list of changed members to [`DIFFERENCE_BYTES`]. The paths of one large tree can exceed that
+/// limit.
 fn within_bounds(mut changed: Changed) -> Changed {
     let mut bytes = 0;
     let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for, at_once }| {

@@ -14,14 +14,16 @@ use crate::parts::{Part, parts};
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
 
-/// The size limit of a piece. Only a piece with a single part can be larger. A piece holds at most about as many
-/// messages as one request.
+/// The size limit of a piece, the chunk of a backup that one log entry restores. A piece is larger only if it consists
+/// of a single larger record. At this size, a piece holds at most about as many messages as one send request.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Returns the state as if all nodes had shut down at the time `wall` and had been removed. This visits every run.
+/// Prepares a state for a backup. Returns it as if all nodes had shut down at the wall-clock time `wall` and had been
+/// removed. The cost grows with the number of runs.
 pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     let mut change = Transition::new(&mut cluster, wall);
-    // No client would wait for a restored task, and it must not run a second time.
+    // Delete all tasks, the one-off trees that a client waits for. After a restore their clients are gone, and they
+    // must not run a second time.
     change.cluster.tasks.of.clone().keys().for_each(|root| change.abandon_task(root));
     change.dismiss_all_nodes();
     change.work_off_agenda();
@@ -30,15 +32,16 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     cluster
 }
 
-/// Skips the incarnations and message numbers that other voters may have used in the `seconds` since this state was
-/// current. A restore itself skips only the numbers for the time since the backup was saved.
+/// Raises the next incarnation and message numbers of a state that is `seconds` out of date, because other voters may
+/// have used numbers since. A restore does the same, but only for the time since the backup was saved.
 pub fn skip_unseen_numbers(cluster: &mut Cluster, seconds: u64) {
     let head = &mut cluster.head;
     head.next_incarnation += seconds * restore::INCARNATIONS_A_SECOND;
     head.message_numbers += seconds * restore::MESSAGES_A_SECOND;
 }
 
-/// Encodes a [`portable`] state piece by piece. Each piece is a sequence of frames with one [`Part`] each.
+/// Encodes a [`portable`] state as the pieces of a backup. Each piece fits into a log entry, and holds length-prefixed
+/// records of the type [`Part`].
 pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecError>> + use<> {
     let mut frames = parts(cluster).map(|part| codec::frame(&part)).peekable();
     std::iter::from_fn(move || {
@@ -53,7 +56,7 @@ pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecEr
     })
 }
 
-/// Decodes the parts in a piece. Returns `None` if the piece is damaged.
+/// Decodes the records in one chunk of a backup. Returns `None` if the chunk is damaged.
 fn parts_of(piece: &Payload) -> Option<Vec<Part>> {
     let (mut rest, mut parts) = (piece.bytes(), Vec::new());
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! The questions that the invariants in `tests/simulation/src/invariants.rs` ask the rules. A node never calls them.
+//! Helpers for the invariant checks in `tests/simulation/src/invariants.rs`. A node never calls them.
 
 use std::time::Duration;
 
@@ -13,19 +13,20 @@ pub use crate::state::index::the_indexes_match_the_state;
 pub use crate::state::queries::{free, is_held_or_removed, is_settled, is_startable};
 use crate::state::transition::Transition;
 
-/// Work that does not fit into one step continues after this time.
+/// If there is too much work for one command, a timer continues the rest after this delay.
 pub const NEXT_STEP: Duration = crate::state::steps::NEXT_STEP;
 /// A blocked rolling update tries again after this time.
 pub const UPDATE_RETRY: Duration = crate::tree::rollouts::RECHECK;
 
-/// The state after each run on a drained node has tried to move, without the help of an index.
+/// Returns a copy of the state in which every run on a drained node has tried to move. This bypasses the index that
+/// normally selects those runs, so tests can check that it misses none.
 pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {
     let mut trial = cluster.clone();
     Transition::new(&mut trial, 0).try_every_move();
     trial
 }
 
-/// Whether all members of a waiting group would find places.
+/// Whether the nodes have room for all members of a group that waits to start.
 pub fn group_fits(cluster: &Cluster, group: &Path) -> bool {
     Transition::new(&mut cluster.clone(), 0).reserve_for_group(group).is_ok()
 }
@@ -36,8 +37,9 @@ pub fn waiting_reasons(cluster: &Cluster) -> impl FnMut(&Path, &Member) -> Optio
     move |path, member| waiting(cluster, path, member, &mut known)
 }
 
-/// The state after the rules have reviewed every tree, node, member and mailbox. If no rule has forgotten its follow-up
-/// work, this changes nothing in a state that is at rest.
+/// Returns a copy of the state in which every tree, node, member and mailbox was processed as if it had just changed.
+/// If no work was pending, the copy must equal the original. A difference shows that some rule forgot to schedule the
+/// work that follows from its change.
 pub fn after_reviewing_everything(cluster: &Cluster) -> Cluster {
     let mut reviewed = cluster.clone();
     let mut change = Transition::new(&mut reviewed, 0);

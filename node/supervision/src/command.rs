@@ -18,8 +18,8 @@ use crate::state::schedules::ScheduleStep;
 /// The time at which a batch was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The cluster time: the time since the cluster began, by the leaders' monotonic clocks. The applied time never
-    /// goes back.
+    /// The time since the cluster began, as measured by the monotonic clocks of its leaders. The state machine ignores
+    /// a value that would turn its clock back.
     pub at: Duration,
     /// Milliseconds since the Unix epoch by the leader's wall clock. Only decisions about tokens and scheduled messages
     /// use it.
@@ -59,16 +59,17 @@ pub enum Command {
         node: NodeName,
         /// The runner's session.
         session: SessionId,
-        /// The sequence number of the observation. It counts from 1 in each session, without gaps.
+        /// The sequence number of this report. It counts from 1 in each session, without gaps.
         number: u64,
         /// The runner's report.
         observation: Observation,
     },
-    /// Switches to this version of the rules, which every voter knows.
+    /// Switches the state machine to this version of its behavior. Every voter must already support that version.
     RaiseRules(u32),
     /// Records a change of the leader or of the members of the Raft group.
     Stand(ReportedLeadership),
-    /// Records the newest rules version that a node's program knows, so that the node can run children that need it.
+    /// Records the newest version of the state machine that a node supports. Children that need a newer version are not
+    /// placed on that node.
     NodeKnows {
         /// The node.
         node: NodeName,
@@ -82,7 +83,7 @@ pub enum Command {
     },
     /// Advances cron schedules, and enqueues the scheduled messages that are due by the wall clock of the stamp.
     SendDue {
-        /// The next positions that the leader has computed for the due schedules.
+        /// For each cron schedule that is due, its old and new position in time, as the leader has computed them.
         steps: Vec<ScheduleStep>,
         /// Whether a voter has no memory for further messages. Every mailbox then counts as full.
         is_memory_short: bool,
@@ -98,8 +99,8 @@ pub enum Command {
         /// The limits that the node can enforce.
         enforces: Option<Arc<Enforcement>>,
     },
-    /// Restarts the countdown of each unreachable run with `stop_after`. A leader proposes this before any other
-    /// command, and no timer fires before it is applied.
+    /// Restarts the `stop_after` countdown of each run on a silent node. When that countdown ends, the run counts as
+    /// stopped. A new leader proposes this before any other command, and no timer fires before it is applied.
     RestartCountdowns,
 }
 
@@ -110,12 +111,14 @@ pub enum EndProof {
     Obituary(String),
     /// The lease and its safety margin have passed. The guard kills the children before the lease ends.
     Lease,
-    /// Like [`Self::Lease`], with the minimum time for which the lease was not renewed. Since version 7 of the rules.
+    /// Like [`Self::Lease`], but also says that the lease was not renewed for at least this long. It needs version 7 of
+    /// the state machine.
     Silence(Duration),
 }
 
 impl EndProof {
-    /// The proof that a lease of this length has expired, in the form that version `rules` can read.
+    /// Builds the proof that a lease of the length `lease` has expired. It omits the length if version `rules` of the
+    /// state machine cannot read it.
     pub fn of_lease(lease: Duration, rules: u32) -> Self {
         if rules >= added::TIMED_SILENCE.since { Self::Silence(lease) } else { Self::Lease }
     }
@@ -165,17 +168,17 @@ pub struct Event {
     pub node: Option<NodeName>,
     /// The kind of the event.
     pub kind: EventKind,
-    /// The finished sentence, for the events of rules version 6 and earlier. It is empty if the event has `facts`. Call
-    /// [`Self::sentence`] to get the text of any event.
+    /// The text of the event, if version 6 or earlier of the state machine recorded it. It is empty if the event has
+    /// `facts`. Call [`Self::sentence`] to get the text of any event.
     pub stored_text: String,
     /// The author of the request that caused the event.
     #[serde(default, with = "added::EventAuthor")]
     pub by: Option<Arc<str>>,
-    /// Whether the event has an author but is of a frequent kind. Such events never displace other events with an
-    /// author.
+    /// Whether the event comes from a request but is of a frequent kind, such as scaling. When old events are dropped,
+    /// routine ones never push out the events of other requests.
     #[serde(default, with = "added::EventIsRoutine")]
     pub is_routine: bool,
-    /// The values from which the sentence is formatted when the event is read.
+    /// The values from which the text of the event is formatted when it is read.
     #[serde(default, with = "added::EventValues")]
     pub facts: Option<Box<EventFacts>>,
 }
@@ -218,7 +221,7 @@ event_kinds! {
     Escalated = "escalated",
     /// A supervisor is up again.
     SupervisorStarted = "supervisor_started",
-    /// A supervisor ended because its significant children had ended.
+    /// A supervisor shut down through `auto_shutdown`, because its children that are marked `significant` had ended.
     SupervisorEnded = "supervisor_ended",
     /// A run was assigned to a node.
     ChildAssigned = "child_assigned",
@@ -258,7 +261,7 @@ event_kinds! {
     NodeRemoved = "node_removed",
     /// An operator stopped a member and marked it as dangerous to its nodes.
     MemberQuarantined = "member_quarantined",
-    /// A rule panicked on a timer or other due work, which was skipped. This is a bug in Pando.
+    /// The state machine panicked on a timer or other due work, and skipped that work. This is a bug in Pando.
     RulePanicked = "rule_panicked",
     /// The node of a run that survives a disconnect fell silent. The run may still be alive, so it is not replaced yet.
     ChildUnreachable = "child_unreachable",
@@ -288,7 +291,7 @@ event_kinds! {
     TokenCreated = "token_created",
     /// An operator revoked a token.
     TokenRevoked = "token_revoked",
-    /// The deletion of a tree or a spawned child, or the purge of a mailbox, was requested and is not complete yet.
+    /// Somebody has asked to delete a tree or a dynamic child, or to purge a mailbox, and that is not complete yet.
     RemovalRequested = "removal_requested",
     /// A rolling update begins, or tries again.
     UpdateStarted = "update_started",
@@ -306,11 +309,11 @@ event_kinds! {
     ChildRecovered = "child_recovered",
     /// An operator restored a backup.
     BackupRestored = "backup_restored",
-    /// A cron schedule has missed or skipped a time, or cannot be planned.
+    /// A cron schedule has missed or skipped a due time, or its next time cannot be computed.
     ScheduleDisturbed = "schedule_disturbed",
     /// A child was added to a template.
     ChildSpawned = "child_spawned",
-    /// A spawned child has ended for good and is forgotten.
+    /// A child that was started on demand has ended for good, and was removed from its tree.
     ChildGone = "child_gone",
     /// The run of a job has failed, and no retry is left.
     JobFailed = "job_failed",

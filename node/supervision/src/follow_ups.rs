@@ -1,4 +1,5 @@
-//! Works off the agenda of a command. `state/agenda.rs` lists the kinds of work.
+//! Does the follow-up work that a command has queued, such as placing children and delivering messages.
+//! `state/agenda.rs` lists the kinds of work.
 
 use crate::state::agenda::FollowUp;
 use crate::state::transition::Transition;
@@ -6,14 +7,18 @@ use crate::tree::dependencies::advance_dependency_waits;
 use crate::tree::rollouts::advance_rollouts;
 
 impl Transition<'_> {
-    /// Does all work that follows from the changes so far. Released logs depend on this order, and each step has a reason:
+    /// Does all follow-up work that the current command has queued. The order must not change, or the logs of released
+    /// versions would replay to a different state. These are the reasons for it:
     ///
-    /// 1. Children are added and started first, so that placement sees all that wait.
-    /// 2. Placement comes before the reviews, because a group starts its members only once it has slots for all.
-    /// 3. One member is reviewed at a time. Its group may start or stop a child, which is placed before the next review.
-    /// 4. Turns wait until all groups have taken their steps, because they count the workers that are down.
-    /// 5. Rolling updates come after turns, so that a drain or a restart gets a free turn first. Dependency waits go with them.
-    /// 6. Waits are announced last, so that a child that is placed after all causes no event.
+    /// 1. Children are added and started first, so that placement sees all children that need a node.
+    /// 2. Placement comes before groups advance, because a group starts its members only once it has slots for all.
+    /// 3. The groups of one changed member advance at a time. A child that this starts is placed before the next member
+    ///    is handled.
+    /// 4. Pools stop workers for planned restarts and moves only after all groups have advanced, because they must know
+    ///    how many workers are down.
+    /// 5. Rolling updates come next, so that a drain or a restart goes first if a pool can spare a worker. Children
+    ///    that wait for a dependency are checked at the same time.
+    /// 6. Events about children without a node come last, so that a child that is placed after all causes no event.
     /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child, so it needs no loop.
     pub(crate) fn work_off_agenda(&mut self) {
         self.agenda.begin_working_off();
@@ -45,7 +50,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Places the children that have begun to wait. If slots were freed, it offers them to all that wait to start or to move.
+    /// Finds nodes for the children that have just begun to wait for one. If slots were freed, it also tries again for
+    /// all children that wait to start or to move.
     fn place_waiting(&mut self) {
         if !self.agenda.has_placement_work() && self.cluster.placement.apart().is_empty() {
             return; // This is the case after nearly every message.
@@ -54,7 +60,8 @@ impl Transition<'_> {
             self.failed_requests.clear();
             self.place_newcomers();
             self.gather_colocated();
-            // The offer may free slots again: a group that lacks one reservation gives up the others.
+            // Repeat until no more slots are freed. Placement itself can free some: a group that cannot reserve slots
+            // for one member releases those of the others.
             if !self.agenda.take_offer_of_slots() {
                 return;
             }

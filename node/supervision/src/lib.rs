@@ -57,5 +57,6 @@ pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 pub use state::cluster;
 
-/// The newest rules version that this build knows. Raise it with the first change to the rules after a release.
+/// The newest version of the state machine's behavior that this build supports. Raise it with the first change of that
+/// behavior after a release.
 pub const RULES: u32 = versions::RULES_8;

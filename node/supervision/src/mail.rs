@@ -10,8 +10,8 @@
 //!
 //! The modules `crashes`, `sickness`, `node_losses` and `choice` implement the rule of `docs/failed-messages.md`.
 //!
-//! One log entry records both the end of a worker's run and the attempts of its messages. So a node loss cannot lose an
-//! attempt count.
+//! The end of a worker's run and the attempts that it costs its messages are recorded by the same log entry. So a node
+//! loss cannot leave a crash recorded but its attempts uncounted.
 
 mod adoption;
 mod attempts;

@@ -46,7 +46,8 @@ impl VoterLink {
         self.peers.connection(Lane::Session, name, address, self.dial).await
     }
 
-    /// Opens the lease stream on a detour, through the other voter that answers first.
+    /// Opens the stream for lease renewals to this voter by a detour, which means that another voter relays it. All
+    /// other voters are tried at once, and the first that succeeds is used.
     pub(super) async fn find_detour(&self) -> Option<(Route, Stream)> {
         let identity = self.peers.identity();
         let mut others = self.directory.voters();
@@ -59,7 +60,8 @@ impl VoterLink {
         select_ok(tries).await.ok().map(|(found, _)| found)
     }
 
-    /// Waits until another route is better than this one, and opens the lease stream on it.
+    /// Waits until another route to the voter is better than `route`. Returns that route, with a stream for lease
+    /// renewals that is open on it.
     pub(super) async fn better_route(&self, route: &Route) -> (Route, Stream) {
         loop {
             let better = match route {
@@ -76,8 +78,9 @@ impl VoterLink {
         }
     }
 
-    /// Waits until beats on the direct link go unacknowledged, and then opens a detour. It discards the detour if the
-    /// direct link has acknowledged a packet meanwhile, because that link is then only slow.
+    /// Waits until the direct link to the voter stops acknowledging lease renewals, and then opens a route through
+    /// another voter. Returns `None` if that fails, or if the direct link has acknowledged a packet meanwhile and so is
+    /// only slow.
     async fn around_silence(&self) -> Option<(Route, Stream)> {
         self.silence.notified().await;
         let Ok(connection) = self.first_hop(&Route::Direct).await else { return self.find_detour().await };
@@ -96,9 +99,11 @@ impl VoterLink {
         }
     }
 
-    /// Returns another detour if the current one is broken. Acknowledgements say nothing about the second hop of a
-    /// detour. So after each beat, this opens a test stream on the current route, and a little later searches for
-    /// another detour. The other detour wins if it opens first. A follower gets few beats, so it causes few such tests.
+    /// Waits until the current detour, a route through another voter, is broken, and returns a working one.
+    ///
+    /// QUIC acknowledgements cover only the first hop, so this tests the whole route. After a lease renewal, it opens a
+    /// stream on the current detour, and a little later tries all detours. If another one opens first, that one is
+    /// returned. Few renewals go to a Raft follower, so its route is rarely tested.
     async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
         loop {
             sleep(self.dial / 4).await;
@@ -114,7 +119,8 @@ impl VoterLink {
         }
     }
 
-    /// Returns a function to call before each beat. It notes whether the earlier beats have arrived.
+    /// Returns a function to call before each lease renewal. If `connection` has acknowledged no packet for half the
+    /// dial timeout, the function starts the search for a route through another voter.
     pub(super) fn watch_beats(&self, connection: Connection) -> impl FnMut() {
         let mut seen = 0;
         let mut since = Instant::now();
@@ -125,8 +131,8 @@ impl VoterLink {
                 self.unacknowledged.store(0, Ordering::Relaxed);
                 since = Instant::now();
             } else if since.elapsed() >= self.dial / 2 {
-                // Start the search for a detour now, because QUIC would end the connection only after the lease has run
-                // out.
+                // Start to search for a route through another voter now. QUIC would report the dead connection only
+                // after the lease has run out.
                 self.silence.notify_waiters();
             }
         }

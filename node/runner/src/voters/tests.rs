@@ -15,7 +15,7 @@ fn beat() -> RunnerWord {
     RunnerWord::Beat { session: SESSION, number: 7, answered: 6, answered_age: Duration::ZERO }
 }
 
-/// An observation so large that a few of them fill the flow-control window of a stream.
+/// A runner's report with a 2 MiB reply, so that a few of them fill the flow-control window of a stream.
 fn settled(number: u64) -> RunnerWord {
     let message = Word::Done { reply: Some(vec![0; 2 << 20].into()) };
     let observation = Observation::Settled(vec![Settlement { hand: number, word: message }]);
@@ -52,8 +52,8 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     voters.broadcast(&beat());
     assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
 
-    // The runner still reads a stream whose other direction is blocked. A flood on the mail stream does not block the
-    // answers to beats.
+    // The runner must still read the session stream, although its own writes on it are blocked. And a flood on the mail
+    // stream must not delay the answer to a lease renewal.
     let flood = LeaderWord::Applied { session: SESSION, through: 1 };
     session.writer.send(&LeaderWord::Over { session: SESSION }).await.unwrap();
     let next = timeout(LIMIT, events.recv()).await.expect("a word on a stream that is blocked the other way");

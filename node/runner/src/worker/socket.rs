@@ -1,7 +1,7 @@
 //! The sockets of workers. Each run has its own, in a folder that only the node's user may enter. The socket is removed
 //! when the run ends.
 //!
-//! A socket has a name in a file system, so the disk threads create and remove it.
+//! Creating or removing a socket file can block, so both run on the node's threads for disk I/O.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -29,8 +29,9 @@ pub struct SocketFolder {
 }
 
 impl SocketFolder {
-    /// Creates the folder for sockets inside the data folder. If that path would be too long for a socket, it uses the
-    /// folder for temporary files, with a name that depends on the mark. It fails if another user owns the folder.
+    /// Creates the folder for sockets inside the data folder. If that path would be too long for a socket, the folder
+    /// goes into the system's temporary folder instead. Its name then contains the start of `mark`, the id of the data
+    /// folder. Fails if another user owns the folder.
     ///
     /// This removes the sockets of an earlier node process, so the caller must hold the lock of the data folder. It
     /// blocks on the disk.
@@ -49,7 +50,8 @@ impl SocketFolder {
         Ok(Self { path })
     }
 
-    /// Creates the socket of a run, under a random name. The socket belongs to the caller's runtime.
+    /// Creates the listening socket for one run of a worker, under a random name. The socket is registered with the
+    /// Tokio runtime that calls this.
     pub async fn listen(&self, disk: &Disk) -> io::Result<WorkerSocket> {
         let path = self.path.join(format!("{:0NAME$x}", rand::random::<u64>()));
         WorkerSocket::register(disk.run(|| bind(path)).await?)

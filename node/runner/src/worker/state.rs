@@ -7,7 +7,7 @@
 //!                                     └─ none started: idle ┘
 //! ```
 //!
-//! This module decides when a run must be killed, and the table of runs kills it.
+//! This module only decides that a worker must be killed. The task that manages all runs of the node kills it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -23,15 +23,16 @@ use crate::messages::{KillReason, Remains};
 
 /// Lines are written together up to this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// The number of recently settled messages whose ids are remembered. It is as many as one line may settle, and more
-/// than a worker usually handles at once.
+/// The number of recently finished messages whose ids are remembered, so that a late line about one is not an error.
+/// One line of a worker may finish this many, and a worker usually handles fewer at once.
 const SETTLED_KNOWN: usize = 1_000;
-/// The cluster delivers messages beyond the prefetch to a fast worker. If such a message still waits after this time,
-/// it returns to the mailbox for other workers. The time is 20 times what the worker should have needed.
+/// For a fast worker, the node buffers messages beyond the worker's prefetch. A message that has been in this buffer
+/// for this long goes back to the mailbox, so that other workers can take it. That is 20 times the expected wait.
 const QUEUED_TIMEOUT: Duration = Duration::from_millis(500);
-/// If a worker in a pool settles nothing for this long, all messages that wait for it go back to the mailbox.
+/// If a busy worker in a pool reports no result for this long, the messages that the node holds back for it return to
+/// the mailbox.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
-/// The number of bytes of a refused line that are quoted in the cause of an exit.
+/// The most bytes of a worker's invalid line that are quoted when Pando explains why the worker ended.
 const QUOTED_BYTES: usize = 120;
 /// A worker that still runs this long after its socket closed is killed. The delay is needed because the socket of a
 /// dying process closes a moment before the node learns of the exit.
@@ -50,10 +51,11 @@ pub struct WorkerLimits {
     pub is_in_pool: bool,
 }
 
-/// The reports for the cluster, and the decision to kill the run.
+/// What the node must do after a worker's line or a timeout: send reports to the cluster, and perhaps kill the worker.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Outputs {
-    /// The readiness that the worker has declared. It is reported again if the worker stalls or recovers.
+    /// The settings from the worker's `ready` line, to report to the cluster. They are reported again with a lower
+    /// prefetch if the worker stalls, and with the original one when it recovers.
     pub ready: Option<Readiness>,
     /// The numbers of the deliveries that the worker has reported as started.
     pub begun: Vec<u64>,
@@ -72,8 +74,8 @@ pub struct WorkerState {
     readiness: Option<Readiness>,
     /// The most messages that the worker has handled at once, or has declared that it can.
     concurrency: usize,
-    /// Limits the messages that the worker gets at once. Only a worker in a pool that reports its starts has such a
-    /// window.
+    /// An adaptive limit on the messages that the worker holds at once, so that none waits behind a long job. It is set
+    /// only if the worker is in a pool and sends `started` lines.
     window: Option<DeliveryWindow>,
     /// When the worker last settled a message.
     last_result: Option<Instant>,
@@ -83,22 +85,24 @@ pub struct WorkerState {
     /// The number of the newest delivery. A delivery with the same or a lower number is ignored.
     newest: u64,
     held: BTreeMap<u64, DeliveryStage>,
-    /// The held deliveries whose sender waits for a reply.
+    /// The numbers of the unfinished deliveries whose sender waits for a reply.
     asked: BTreeSet<u64>,
     /// The messages with a key that the worker holds.
     keyed: BTreeSet<u64>,
-    /// Whether the node has already warned that the worker's `done` has fields without an effect.
+    /// Whether the node has already warned that this worker's `done` lines have fields for state or follow-up messages
+    /// that are ignored.
     has_warned_of_fields: bool,
     /// The delivery numbers of the messages that the worker has received, by message id.
     numbers: HashMap<String, u64>,
-    /// The ids of the most recently settled messages, newest last. A late line about one of them is ignored instead of
-    /// refused.
+    /// The ids of the messages that the worker has finished most recently, newest last. A late line about one of them
+    /// is ignored instead of answered with an error.
     settled: VecDeque<String>,
     /// The deliveries that were not written to the worker yet, each with its arrival time.
     waiting: VecDeque<(u64, Instant, Message)>,
     /// The `stop` and `error` lines that wait to be written to the worker.
     lines: VecDeque<ToWorker>,
-    /// The time of the last progress of each started delivery, with its number.
+    /// For each message that the worker has started: the time at which it last reported progress, and the delivery
+    /// number.
     last_progress: BTreeSet<(Instant, u64)>,
     /// The time since which the worker has held messages without working on any.
     idle_since: Option<Instant>,
@@ -188,8 +192,8 @@ impl WorkerState {
         }
     }
 
-    /// Pauses or resumes reading from the worker. The timeouts continue from where they were paused and do not restart,
-    /// so repeated pauses cannot hide a hung worker.
+    /// Pauses reading from the worker if `holds` is true, and otherwise resumes it. After a pause, the worker's
+    /// timeouts continue where they stopped. If they restarted, repeated pauses could hide a hung worker.
     pub fn hold_up(&mut self, holds: bool, now: Instant) {
         if holds {
             self.held_up.get_or_insert(now);
@@ -209,8 +213,8 @@ impl WorkerState {
         }
     }
 
-    /// Whether reading from the worker is paused. A worker that is stopping is always read, because it must settle its
-    /// messages.
+    /// Whether reading from the worker is paused. A stopping worker is never paused, because it must report its last
+    /// results before it ends.
     pub fn is_held_up(&self) -> bool {
         self.held_up.is_some() && !self.stopping
     }
@@ -249,7 +253,7 @@ impl WorkerState {
         self.closed_since.get_or_insert(now);
     }
 
-    /// When the caller must next call [`Self::check_timeouts`].
+    /// The time at which [`Self::check_timeouts`] must be called next, or `None` if no timeout is running.
     pub fn deadline(&self) -> Option<Instant> {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
@@ -299,8 +303,8 @@ impl WorkerState {
         self.decide(verdict, outputs);
     }
 
-    /// Appends a limited number of lines for the worker to `to`. Further messages stay queued here, without being
-    /// encoded.
+    /// Encodes the next lines for the worker into `to`, until `to` holds about 64 KiB. Further messages stay queued for
+    /// a later call.
     pub fn write(&mut self, to: &mut Vec<u8>) {
         while self.closed_since.is_none() && to.len() < WRITE_BYTES {
             if let Some(line) = self.lines.pop_front() {
@@ -321,19 +325,20 @@ impl WorkerState {
         }
     }
 
-    /// Notes that all appended lines were written. For a worker that does not report its starts, this returns the
-    /// delivery that now counts as started.
+    /// Notes that the output of [`Self::write`] has been written to the socket. If the worker sends no `started` lines,
+    /// its message counts as started now, and this returns the number of that delivery.
     pub fn written(&mut self, now: Instant) -> Option<u64> {
         self.update_window(now);
         if self.reports_starts() || self.closed_since.is_some() {
             return None;
         }
-        // Such a worker has at most one message, which counts as started as soon as it is written.
+        // A worker that sends no `started` lines holds at most one message, which counts as started once it is written.
         let number = self.numbers.values().next().copied()?;
         self.start(number, now, false).then_some(number)
     }
 
-    /// The deliveries that the worker leaves unsettled if it ends now.
+    /// The messages that the worker would leave without a result if it ended now, and which of them may have caused its
+    /// end.
     pub fn remains(&self) -> Remains {
         let is_started = |stage: &DeliveryStage| matches!(stage, DeliveryStage::Started { .. });
         let started: Vec<u64> =
@@ -345,7 +350,8 @@ impl WorkerState {
             Some(KillReason::Closed) => started.clone(),
             Some(KillReason::Unready(_) | KillReason::Idle(_) | KillReason::InvalidLines(_)) | None => Vec::new(),
         };
-        // The kill reason for too many invalid lines already names the last one.
+        // Report the last invalid line, unless the worker is killed for invalid lines. That kill reason already
+        // describes it.
         let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
         let may_be_the_cause = started.len() < self.concurrency
             && !matches!(self.verdict, Some(KillReason::Hung { .. } | KillReason::InvalidLines(_)));
@@ -358,11 +364,12 @@ impl WorkerState {
     }
 
     fn may_give(&self) -> bool {
-        // Deliveries beyond the worker's prefetch or window wait on the node.
+        // A message stays queued on the node while the worker already holds as many as it may.
         !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.free_capacity() > 0
     }
 
-    /// The most messages that both the worker and its mailbox allow. There is no limit before the worker is ready.
+    /// The most messages that the worker may hold: the lower of its own prefetch and that of its mailbox. There is no
+    /// limit before the worker has sent `ready`.
     fn prefetch(&self) -> usize {
         self.readiness.map_or(usize::MAX, |readiness| readiness.prefetch.min(self.limits.prefetch).max(1) as usize)
     }
@@ -384,14 +391,16 @@ impl WorkerState {
         }
     }
 
-    /// The time at which the messages that the window holds back have waited too long for a busy worker.
+    /// The time at which a busy worker counts as stalled, because it has reported no result while the node holds back
+    /// messages for it. It is `None` if the worker's `DeliveryWindow` holds back none.
     fn stalls_at(&self) -> Option<Instant> {
         let is_held_back = self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
         let (_, since, _) = self.waiting.get(self.free_capacity()).filter(|_| is_held_back)?;
         Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
     }
 
-    /// Returns messages that wait for a slow worker to the mailbox. Messages that the worker may get now stay.
+    /// Returns messages to the mailbox if they have waited too long on this node for a slow worker. Those that the
+    /// worker can take right now stay.
     fn give_back(&mut self, now: Instant, outputs: &mut Outputs) {
         let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
         let staying = if is_stalled { self.free_capacity() } else { self.prefetch_left() };
@@ -402,13 +411,15 @@ impl WorkerState {
             outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
         }
         if is_stalled {
-            // Ask the cluster for a lower prefetch. Otherwise it would deliver the same messages here again.
+            // Ask the cluster to lower this worker's prefetch. Otherwise it would deliver the returned messages here
+            // again.
             self.lowered = self.window.as_ref().map(DeliveryWindow::size);
             outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
         }
     }
 
-    /// Asks the cluster for the full prefetch again once the window has grown.
+    /// If the prefetch was lowered because the worker stalled, asks the cluster to restore it once the worker may hold
+    /// more messages again.
     fn restore_prefetch(&mut self, outputs: &mut Outputs) {
         let size = self.window.as_ref().map_or(0, DeliveryWindow::size);
         if self.lowered.take_if(|lowered| size > *lowered).is_some() {
@@ -416,7 +427,7 @@ impl WorkerState {
         }
     }
 
-    /// Whether the worker settled this message a moment ago. Further lines about it are ignored.
+    /// Whether the worker has recently reported a result for this message. Further lines about it are then ignored.
     fn was_settled(&self, id: &str) -> bool {
         self.settled.iter().rev().any(|settled| settled == id)
     }
@@ -430,8 +441,8 @@ impl WorkerState {
                 if self.readiness.is_some() {
                     return Err("\"ready\" was said already".into());
                 }
-                // Report the prefetch that the worker asks for, without the mailbox's limit. That limit may change
-                // while the worker runs.
+                // Report the prefetch that the worker asks for, and do not cap it at the mailbox's `prefetch` here. A
+                // new spec may change that setting while the worker runs.
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
@@ -459,7 +470,8 @@ impl WorkerState {
                 let is_started = |number: &u64| matches!(self.held.get(number), Some(DeliveryStage::Started { .. }));
                 match number {
                     Ok(number) if is_started(&number) => _ = self.start(number, now, true),
-                    // The line may refer to an earlier attempt, even if the worker holds the message again.
+                    // Ignore late progress for a message that the worker has recently finished. Even if the message was
+                    // delivered again, the line may refer to the earlier attempt.
                     _ if self.was_settled(&id) => {}
                     Ok(_) => return Err(format!("{id:?} was not started")),
                     Err(why) => return Err(why),
@@ -467,7 +479,8 @@ impl WorkerState {
             }
             FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, outputs),
             FromWorker::DoneWith { id, mut effects } => {
-                // If no sender waits for the reply, drop it, so that it does not count towards the size limit.
+                // Drop a reply that no sender waits for, so that it cannot make the result too large in the check
+                // below.
                 effects.reply.take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
                 let outcome = match effects.check_size() {
                     Ok(()) => Word::DoneWith(effects),
@@ -512,8 +525,8 @@ impl WorkerState {
         begins
     }
 
-    /// Settles the messages that the worker holds. Returns an error for the first id that it neither holds nor has
-    /// recently settled.
+    /// Reports `outcome` as the result of each message in `ids` that the worker holds. Returns an error for the first
+    /// id that the worker neither holds nor has recently finished.
     fn settle(&mut self, ids: Vec<String>, outcome: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
         let mut wrong = None;
         for id in ids {
@@ -537,7 +550,7 @@ impl WorkerState {
             }
             self.last_result = Some(now);
             self.idle_since = None;
-            // If no sender waits for the reply, drop it, because it would only enlarge the log.
+            // Drop a reply that no sender waits for, because it would only enlarge the Raft log.
             let outcome = match outcome {
                 Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
                 outcome => outcome.clone(),
@@ -566,8 +579,8 @@ impl WorkerState {
     fn complain(&mut self, why: String, outputs: &mut Outputs) {
         self.invalid_in_a_row += 1;
         self.invalid += 1;
-        // A worker gets no error lines once it is being killed or has exceeded the limit. It may send many lines
-        // without reading, so the queue would grow.
+        // Stop answering invalid lines once the worker has sent too many or is being killed. If it keeps sending
+        // without reading, the answers would pile up in memory.
         if self.invalid > NONSENSE_IN_A_RUN || self.verdict.is_some() {
             return;
         }
@@ -584,7 +597,8 @@ impl WorkerState {
     }
 }
 
-/// Describes a refused line for the cause of an exit.
+/// Describes a worker's invalid line and why it was refused. Users see this text as part of the reason why the worker
+/// ended.
 fn refusal(line: &Line<'_>, why: &str) -> String {
     let why = &why[..why.floor_char_boundary(2 * QUOTED_BYTES)];
     let Line::Whole(line) = line else { return format!("the node refused {why}") };

@@ -361,7 +361,8 @@ async fn a_worker_that_is_held_up_is_not_read_until_it_may_go_on() {
     let mut worker = holding(2).await;
     worker.held_up.send_replace(true);
     worker.send(r#"{"type":"done","id":"m1"}"#).await;
-    // The task handles this delivery after the pause, so receiving it shows that the pause is in effect.
+    // The task notices the pause in reading before it handles this delivery. So once the worker receives the message,
+    // the pause is in effect.
     worker.handle.deliver(vec![hand(3, 1)]);
     assert!(matches!(worker.receive().await, ToWorker::Message(_)), "it is still given what there is");
     assert!(worker.reports.try_recv().is_err());

@@ -1,4 +1,5 @@
-//! Decides how much of its prefetch a worker in a pool gets.
+//! Limits the messages that a worker in a pool holds at once. This limit, the *window*, can be lower than the worker's
+//! prefetch.
 //!
 //! The node cannot take back a message that it has written to the socket. If the worker is busy with a long job, that
 //! message waits although other workers are idle. So a worker gets as many messages as it handles at once, and extra
@@ -13,16 +14,18 @@ use tokio::time::Instant;
 
 /// A worker counts as fast if it settles a message within this time. A slower worker gains little from extra messages.
 const FAST: Duration = Duration::from_millis(5);
-/// After this long without messages, the speed of a worker says nothing about its next jobs.
+/// After a worker has held no message for this long, it no longer counts as fast, because its next jobs may be slow.
 const SPEED_KNOWN_FOR: Duration = Duration::from_millis(100);
-/// A worker that starts nothing for this long is assumed to wait for a full batch.
+/// If a worker holds messages and starts none for this long, it probably waits for a full batch. It then gets its whole
+/// prefetch.
 const BATCH_AFTER: Duration = Duration::from_millis(250);
-/// Messages must have waited this long for the busy worker before its first trial.
+/// After messages have waited this long for a busy worker, the node first tests whether the worker can handle two at
+/// once.
 const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(1);
-/// The factor by which the interval between trials grows. Trials must become rare, because each can leave one message
-/// waiting behind a long job.
+/// The factor by which the interval grows between tests of whether a worker handles two messages at once. The tests
+/// must become rare, because each can leave one message waiting behind a long job.
 const TRIAL_BACKOFF: u32 = 8;
-/// A trial is cancelled if no second message arrives within this time.
+/// A test of whether a worker handles two messages at once is cancelled if no second message arrives within this time.
 const TRIAL_OPEN_FOR: Duration = Duration::from_millis(500);
 
 /// The messages that a worker holds at one moment.
@@ -32,11 +35,11 @@ pub struct Load {
     pub given: usize,
     /// The number of unsettled messages that the worker has started.
     pub started: usize,
-    /// Whether the window may be holding back messages from the worker.
+    /// Whether more messages may be waiting for the worker than it is allowed to hold now.
     pub has_backlog: bool,
 }
 
-/// The number of messages that a worker may have.
+/// An adaptive limit on the number of messages that a worker in a pool may hold at once.
 #[derive(Debug)]
 pub struct DeliveryWindow {
     /// The most messages that the worker has handled at once, or declared.
@@ -59,11 +62,13 @@ enum Phase {
 
 #[derive(Debug, Clone, Copy)]
 enum ConcurrencyTrial {
-    /// The next trial opens after this much more time in [`Phase::BusyWithBacklog`].
+    /// No test of the worker's concurrency is under way. The next begins after this much more time in
+    /// [`Phase::BusyWithBacklog`].
     After(Duration),
-    /// The trial waits for a second message until this time.
+    /// The busy worker may get a second message until this time, to test whether it starts both.
     Open(Instant),
-    /// The trial lasts for this many more results, so that a worker can also form a batch of two.
+    /// The worker has got a second message as a test. The test lasts for this many more results, so that a worker that
+    /// handles batches also gets the chance to start two together.
     Running(usize),
 }
 
@@ -88,7 +93,8 @@ impl DeliveryWindow {
         self.concurrency.saturating_add(self.spare.max(may_start_more.into()))
     }
 
-    /// When the window may grow without any event. The caller must call [`Self::update`] then.
+    /// The time at which the worker may be allowed more messages just because time has passed. Call [`Self::update`]
+    /// then.
     pub fn deadline(&self) -> Option<Instant> {
         match (self.phase, self.trial) {
             (Phase::NothingStarted, _) if self.spare < usize::MAX => Some(self.since + BATCH_AFTER),
@@ -97,7 +103,7 @@ impl DeliveryWindow {
         }
     }
 
-    /// Applies the time that has passed since the last update, and records the worker's current load.
+    /// Records the worker's current load, and adjusts its message limit to how long it has been idle or busy.
     pub fn update(&mut self, Load { given, started, has_backlog }: Load, now: Instant) {
         let passed = now.saturating_duration_since(self.since);
         match (self.phase, self.trial) {
@@ -129,7 +135,8 @@ impl DeliveryWindow {
         }
     }
 
-    /// Notes that the worker has settled a message, `took` after starting it.
+    /// Notes that the worker has finished a message, `took` after starting it. A fast result allows it one more extra
+    /// message, and a slow one halves its extra messages.
     pub fn settled(&mut self, took: Duration, prefetch: usize) {
         let spare = self.spare.min(prefetch);
         self.spare = if took < FAST { spare + 1 } else { spare / 2 };

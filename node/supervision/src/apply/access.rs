@@ -26,8 +26,8 @@ impl Transition<'_> {
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
         let by = by.filter(|_| self.cluster.follows(RULES_5));
         let is_routine = is_routine(&self.cluster, &change);
-        // These changes take several steps, and may emit their own event only at the end, when their author is no
-        // longer known. So an event that names the author is added now.
+        // These deletions span several log entries, and may emit their event only at the end, when the requester is no
+        // longer known. So prepare an extra event that names the requester now.
         let slow = match change.operation() {
             _ if by.is_none() => None,
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
@@ -51,7 +51,8 @@ impl Transition<'_> {
         }
         let has_classes = self.cluster.follows(RULES_7);
         self.edit_events(first, |event| {
-            // One request can start thousands of supervisors, or end thousands of spawned children.
+            // One request can start thousands of supervisors, or end thousands of children that were started on demand.
+            // Mark those events as routine, so that they do not push out the record of other requests.
             let is_effect = matches!(event.kind, EventKind::SupervisorStarted | EventKind::ChildGone);
             event.by = Some(by.clone());
             event.is_routine = has_classes && (is_routine || is_effect);
@@ -59,8 +60,8 @@ impl Transition<'_> {
         Ok(Changed { event: self.cluster.last_event(), ..changed })
     }
 
-    /// Records `by` as the member's operator, if an event from the position `first` on reports that a member was
-    /// stopped, quarantined or restarted.
+    /// Remembers that `by` has stopped, quarantined or restarted a member, if one of the events from index `first` on
+    /// reports such an action.
     fn note_operator(&mut self, first: usize, by: Option<&Arc<str>>) {
         use EventKind::{MemberQuarantined, MemberRestarted, MemberStopped};
         let event = self.events()[first..]
@@ -140,7 +141,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether the change is of a kind that programs request in large numbers. Its events are then marked as routine.
+/// Whether programs request this kind of change in large numbers, as they do with scaling. Its events are then marked
+/// as routine, so that they do not push out the events of rarer requests.
 fn is_routine(cluster: &Cluster, change: &Change) -> bool {
     let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
     match change.operation() {

@@ -1,4 +1,4 @@
-//! Runs the timers that are due, in a separate transition before a command.
+//! Runs the timers that are due, just before a command is applied.
 //!
 //! A command that panics is refused with an internal error and is gone. But a timer that panics would be due again at
 //! the next command, and would make all later commands fail. So this module catches the panic, restores the previous
@@ -21,9 +21,11 @@ use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 use crate::state::working_state::WorkingState;
 
-/// Runs the timers that are due at the present cluster time. Timers that do not fit into one step stay due.
+/// Runs the timers that are due now, and returns their events. One call does a limited amount of work, and the
+/// remaining timers stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
-    // The placement timer is cleared before the attempt, so that it does not fire again if placement panics.
+    // Clear the timer for placing waiting children before placement runs. If placement panics, the timer then does not
+    // fire again.
     let placement_wakes = cluster.placement.wake(cluster.head.now);
     if !placement_wakes && first_due(cluster).is_none() && silent_client(cluster).is_none() {
         return Vec::new();
@@ -54,7 +56,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
         });
         events.extend(attempted.unwrap_or_else(|| give_up(cluster, wall, &timer)));
     }
-    // If removing the silent clients panics, their records stay in the state.
+    // Forget the clients that have sent no request for a long time. If that panics, their records stay in the state.
     let forgotten = attempt(cluster, wall, |change| {
         change.cluster.forget_silent_clients();
     });
@@ -110,7 +112,8 @@ impl Wakeup {
             Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
             Self::Task(root) => records.tasks.remove(root),
             Self::Turn(pool) => cluster.end_rest(pool),
-            // `AdvanceWaits` handles both the update and the dependency wait of this path, and sets both timers again.
+            // Clear both timers of this path, that of its rolling update and that of its wait for a dependency. Either
+            // wakeup handles both, and sets them again.
             Self::Update(path) | Self::Dependency(path) => {
                 records.rollouts.set_timer(path, None);
                 records.dependency_waits.stop_timer(path);

@@ -1,7 +1,8 @@
-//! Every reason for which the rules wake up by themselves. `timers.rs` runs what is due.
+//! Lists every kind of timer of the state machine. `timers.rs` runs those that are due.
 //!
-//! Two things need no entry here. Cron times and scheduled messages follow the wall clock, so the leader sends
-//! [`Command::SendDue`] for them. Silent clients and abandoned restores are forgotten whenever another command comes.
+//! Two kinds of timed work need no timer here. Cron schedules and scheduled messages follow the wall clock, so the
+//! leader sends [`Command::SendDue`] for them. Inactive clients and abandoned restores are forgotten when the next
+//! command happens to arrive.
 //!
 //! [`Command::SendDue`]: crate::Command::SendDue
 
@@ -15,17 +16,20 @@ use crate::state::deferred::SessionTeardown;
 
 /// A reason to wake up.
 pub(super) enum Wakeup {
-    /// The placement queue ends its pause, or large groups may try again.
+    /// The children that wait for a node are tried again, because a pause in placement or the retry delay of large
+    /// groups is over.
     Placement,
-    /// The delay of a member is over, a job times out, or an unreachable run counts as ended.
+    /// The start delay of this member is over, its job times out, or its run on a silent node now counts as ended.
     Member(Path),
-    /// A session that ends or shuts down takes its next step.
+    /// A node's session is ending or shutting down, and the next batch of its runs must be handled.
     SessionTeardown(SessionTeardown),
-    /// The client of this task has not renewed it in time.
+    /// The task (a one-off tree) with this root is deleted, because the client that started it has not renewed it in
+    /// time.
     Task(Path),
-    /// This pool has been healthy for long enough to take its next turn.
+    /// The last restarted or moved worker of this pool has been healthy for long enough, so the next one may be
+    /// stopped.
     Turn(Path),
-    /// The rolling update of this member has a deadline, or polls.
+    /// The rolling update of this member has reached a deadline, or checks again whether it can continue.
     Update(Path),
     /// The next child that waits for this dependency may start.
     Dependency(Path),
@@ -33,10 +37,11 @@ pub(super) enum Wakeup {
     Mailbox(Path),
 }
 
-/// The first wakeup of one kind, with its cluster time.
+/// A function that returns the earliest timer of one kind, with the time at which it is due.
 type NextWakeup = fn(&Cluster) -> Option<(Duration, Wakeup)>;
 
-/// One row for each kind. If several kinds are due, the earlier row runs first, and released logs depend on that order.
+/// One function for each kind of timer. If several kinds are due, they run in this order. Do not reorder them, or the
+/// logs of released versions would replay to a different state.
 const WAKEUPS: [NextWakeup; 8] = [
     |cluster| Some((cluster.placement.next_offer()?, Wakeup::Placement)),
     |cluster| first(&cluster.timers, Wakeup::Member),
@@ -48,7 +53,7 @@ const WAKEUPS: [NextWakeup; 8] = [
     |cluster| first(&cluster.mail_timers, Wakeup::Mailbox),
 ];
 
-/// The cluster time at which the rules next need a tick, if any.
+/// The time of the earliest timer, if any. The leader must propose a `Tick` command then, so that the timer fires.
 pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
     WAKEUPS.iter().filter_map(|next| next(cluster)).map(|(at, _)| at).min()
 }

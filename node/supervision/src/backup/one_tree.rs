@@ -78,7 +78,8 @@ impl Transition<'_> {
         let differences = self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Apply)?;
         _ = self.operator_stop(root);
         for (path, member) in &saved.members {
-            // Spawned children are not restored, so stopping one fails. That error is ignored.
+            // Stop or quarantine the member again, as in the backup. That fails for children that were started on
+            // demand, because they are not restored, so ignore the error.
             _ = match member.hold {
                 Hold::Stopped => self.operator_stop(path),
                 Hold::Quarantined => self.quarantine(path),
@@ -113,7 +114,8 @@ fn ensure_absent(cluster: &Cluster, root: &Path) -> Result<(), Rejection> {
     Err(Rejection::NotRestored(why))
 }
 
-/// Adds those parts of a piece that belong to the tree to the staged state. `staged` is `None` for the first piece.
+/// Decodes one chunk of a backup, and adds its records for the tree at `root` to `staged`, the state collected so far.
+/// `staged` is `None` for the first chunk.
 fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: BackupMoment) -> Option<Cluster> {
     let mut parts = parts_of(piece)?.into_iter();
     let staged = staged.or_else(|| begun_with(parts.by_ref().take(1)).ok())?;
@@ -121,8 +123,8 @@ fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: Bac
     with_parts(staged, parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part))).ok()
 }
 
-/// Whether the restore of the tree at `root` needs this part. Members are not restored, but they are needed to remove
-/// the workers from the saved mailboxes.
+/// Whether this record of a backup is needed to restore the tree at `root`. The saved members are not restored
+/// themselves, but removing the workers from the saved mailboxes needs them.
 fn belongs_to(part: &Part, root: &Path) -> bool {
     match part {
         Part::Tree(name, _) => *name == root.tree(),

@@ -1,5 +1,5 @@
-//! Restores a whole backup. Its pieces are collected in a staged state, which replaces the cluster's state in the last
-//! step.
+//! Restores a whole backup. The backup arrives in pieces, one per log entry, which are collected in a separate state.
+//! That state replaces the cluster's state once it is complete.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -19,13 +19,15 @@ use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 
-/// An unfinished restore is dropped after this time without a step, to free its memory.
+/// An unfinished restore is dropped after its client has sent nothing for this long, to free its memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-/// The old cluster may have kept running after the backup, so a restore skips this many incarnations and message
-/// numbers for each second since. Both rates are far above what a cluster sustains, yet keep the numbers exact in JSON.
+/// A restore skips this many incarnation numbers for each second of the backup's age, because the old cluster may have
+/// kept using numbers. The next constant does the same for message numbers. Both rates are far above what a cluster
+/// sustains, but low enough that JSON readers still get exact numbers.
 pub(super) const INCARNATIONS_A_SECOND: u64 = 1_000;
 pub(super) const MESSAGES_A_SECOND: u64 = 1_000_000;
-/// These eleven days are added to the age of a backup, because clocks may be wrong.
+/// A safety margin of eleven days for wrong clocks. It is added to the age of a backup when a restore computes how many
+/// incarnation and message numbers to skip.
 pub(super) const SPARE_SECONDS: u64 = 1_000_000;
 
 impl Transition<'_> {
@@ -103,7 +105,8 @@ pub(super) fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejecti
     )))
 }
 
-/// Returns the staged state, if it consists of exactly the first `pieces` pieces of this backup.
+/// Returns the state that the unfinished restore has collected so far. Fails unless it has received exactly the first
+/// `pieces` chunks of this backup.
 pub(super) fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Cluster, Rejection> {
     match cluster.restore.as_deref() {
         Some(UnfinishedRestore { progress, staged }) if (progress.backup, progress.pieces) == (backup, pieces) => {
@@ -120,8 +123,8 @@ fn with_piece(staged: Cluster, is_first: bool, piece: &Payload) -> Option<Cluste
     staged.ok().filter(|staged| staged.nodes.is_empty())
 }
 
-/// The rejection for a damaged backup. It has no details, because the state stores the reply, and details could differ
-/// between builds.
+/// The rejection for a damaged backup. It has no details on purpose: replies are stored in the replicated state, and a
+/// decoder's error text could differ between the builds of two voters.
 pub(super) fn damaged() -> Rejection {
     Rejection::NotRestored("its content is damaged; use another backup".into())
 }
@@ -136,8 +139,8 @@ fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
     }
 }
 
-/// Moves the cluster time forward past `to`, because the budgets and delays in a backup use the time of the old
-/// cluster. The sessions and clients of this cluster keep their age.
+/// Moves this cluster's time forward past `to`, the time of the backup, because the restored budgets and delays refer
+/// to the old cluster's clock. The timestamps of sessions and clients move along, so that they keep their age.
 fn advance_time(own: &mut Cluster, to: Duration) {
     let Some(behind) = to.checked_sub(own.head.now) else { return };
     // Jump by whole seconds, because the times of clients are rounded to seconds.
@@ -160,7 +163,8 @@ fn advance_time(own: &mut Cluster, to: Duration) {
 /// backup, so new kinds of state are restored too.
 fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     let Cluster { head, nodes, events, clients, client_ages, answered, tokens, .. } = own;
-    // A token may have been replaced because it had leaked, so the backup must not bring the old one back.
+    // If both have a token of the same name, keep the one of this cluster. The saved token may have been replaced
+    // because it had leaked.
     let names: BTreeSet<_> = tokens.values().map(|token| token.name.clone()).collect();
     saved.tokens = saved.tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)).chain(tokens).collect();
     saved.head.now = head.now;

@@ -46,7 +46,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
     Cause { path: path.clone(), class, message, code, signal, incarnation, node, stderr }
 }
 
-/// The addition to a cause's message about a failed probe, or about processes that outlived the main process.
+/// Extra text for the message that explains an exit. It describes a failed health check, or the leftover subprocesses
+/// that had to be killed.
 fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     let killed = || format!("; killed {} process{}", exit.left_behind, if exit.left_behind == 1 { "" } else { "es" });
     match exit.how {
@@ -61,22 +62,23 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     }
 }
 
-/// Whether an exit on a node that shuts down is the reaction to a stop signal. A service manager such as systemd may
-/// signal all processes of a node at once. If a runner knows that this has happened, it reports any exit as a stop.
+/// Whether a child exited only because its node is shutting down, and so must not count as crashed. A service manager
+/// such as systemd may send the stop signal to the node and all its children at once. If the node knows that this has
+/// happened, it reports any exit as a stop itself.
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
     let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
     let Some(process) = leaves.then(|| cluster.process(path)).flatten() else { return false };
     // Shells exit with 128 plus the number of the signal.
     let is_by = |signal: Signal| [ExitHow::Signal(signal), ExitHow::Code(128 | signal.0)].contains(&exit.how);
-    // A clean exit counts as a stop only for a permanent child. Any other may have finished its work, which must not be
-    // done twice.
+    // A normal exit code counts as a reaction to the shutdown only for a permanent child. Any other child may have
+    // finished its work, and would repeat it if it were restarted as merely stopped.
     let is_clean = matches!(exit.how, ExitHow::Code(code) if process.spec.normal_exit.contains(&code))
         && cluster.member(path).is_some_and(|member| member.restart == Restart::Permanent);
     is_clean || is_by(Signal::TERM) || is_by(process.spec.stop_signal)
 }
 
-/// The stored standard error of the last process of this child that ended on `node`. A runner leaves the text out of
-/// its report if it is the same again.
+/// The stored standard error of this child's last process that ended on `node`. It is used if a node omits the text
+/// from an exit report, which it does if the text has not changed.
 fn last_stderr(cluster: &Cluster, path: &Path, node: &NodeName) -> String {
     let Some(member) = cluster.member(path) else { return String::new() };
     let causes = member.history.iter().rev().filter_map(|entry| entry.cause.innermost());
@@ -84,7 +86,8 @@ fn last_stderr(cluster: &Cluster, path: &Path, node: &NodeName) -> String {
     ended_there.next().map(|cause| cause.stderr.clone()).unwrap_or_default()
 }
 
-/// Whether a cause comes from an exit that a runner reported. Only such a cause has a standard error.
+/// Whether this cause describes the exit of a real process, unlike a node loss or an escalation. Only such a cause has
+/// a standard error.
 fn had_process(cause: &Cause) -> bool {
     match cause.class {
         CauseClass::NodeLost | CauseClass::Escalated | CauseClass::AutoShutdown => false,
@@ -97,14 +100,15 @@ fn had_process(cause: &Cause) -> bool {
     }
 }
 
-/// The last lines of a standard error, cut to the limits of the stored text.
+/// The last lines of a process's standard error, at most `MAX_STDERR_LINES` lines and `MAX_STDERR` bytes.
 fn evidence(text: &str) -> &str {
     let text = clipped(text, MAX_STDERR);
     let ends = text.trim_end_matches('\n').rmatch_indices('\n').map(|(at, _)| at + 1);
     ends.take(MAX_STDERR_LINES).nth(MAX_STDERR_LINES - 1).map_or(text, |from| &text[from..])
 }
 
-/// The class and the message for the end of a run. `stopped` is the reason if Pando asked the run to end.
+/// Classifies the end of a run, for example as a crash, and describes it for users. If Pando asked the run to stop,
+/// `stopped` says why.
 fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec) -> (CauseClass, String) {
     let exit = match over {
         RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),

@@ -33,10 +33,10 @@ use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
 
-/// The most failed starts and lost reapers in a row that no budget pays for. The next one is charged, so that no child
-/// restarts forever for free.
+/// A failed start or a killed reaper may be the node's fault, so this many in a row cost no restart budget. The next
+/// one is charged, so that no child restarts forever for free.
 pub const MAX_UNPAID: u32 = 3;
-/// The budget is charged once this many different nodes have failed to start a child since its last start.
+/// A failed start costs restart budget once this many different nodes have failed to start the child since it last ran.
 pub(super) const REFUSALS_BEFORE_CHARGE: usize = 2;
 /// The history's text for who is charged when a temporary child ends.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
@@ -75,7 +75,8 @@ impl Transition<'_> {
         if spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained) {
             self.agenda.add(FollowUp::MatchNodes);
         }
-        // An exit is charged at most once. If an `on_exit` rule stops or escalates, no message is charged.
+        // An exit is charged at most once, to a message or to a restart budget. If it matches an `on_exit` rule with
+        // `stop` or `escalate`, that rule decides, and the worker's messages are not charged.
         let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
         *self.member(path).endings.entry(class).or_default() += 1;
@@ -141,7 +142,8 @@ impl Transition<'_> {
         if let Some(session) = self.session(&run.node, run.session) {
             session.remove_run(path, run.slots);
             if session.silent && session.assigned.is_empty() {
-                // A silent session exists only for its runs, and this was the last.
+                // The lease of this session is over, and the session was kept only to track its runs. Remove it with
+                // the last one.
                 self.node(&run.node).sessions.remove(&run.session);
             }
         }
@@ -159,10 +161,11 @@ impl Transition<'_> {
         }
     }
 
-    /// The reason why a child must stay down however its run ended, as text for the history. It is `None` if the
-    /// restart type decides.
+    /// The reason why a child must not restart now, however its run ended: for example, an operator stopped it. The
+    /// text goes into the child's history. It is `None` if the child's restart type decides.
     pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<String> {
-        // A temporary child that exits by itself has finished, even while its group restarts.
+        // A temporary child that exits by itself has finished. It is not treated as stopped by its group, even if the
+        // group is restarting.
         let own_end = is_temporary(&self.cluster, path) && run.stopping.is_none();
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
         let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(&self.cluster, path));
@@ -204,11 +207,13 @@ impl Transition<'_> {
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
         let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
         let member = self.member(path);
-        // A spawned temporary child is forgotten, so that it does not run a second time when its supervisor restarts.
+        // Delete the child if it was removed from its tree. Also delete a dynamic temporary child that may have run, or
+        // it would run a second time when its supervisor restarts.
         if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
-        // The group must get this delay before the changes below let its restart continue.
+        // If the child's group is restarting, the group must wait out the rest of the child's start delay. Set that
+        // first, because marking the child as down lets the group's restart continue.
         self.delay_group(path, owed(&self.cluster, run).max(start_delay));
         if is_taken_down(&self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
@@ -226,8 +231,10 @@ impl Transition<'_> {
         }
     }
 
-    /// Reserves the old node for a child that restarts with its group, unless that node failed to start it. A drained
-    /// node is always reserved as a fallback, also if the supervisor stops and may start again.
+    /// Reserves slots on the old node for a child that restarts with its group, unless that node failed to start it.
+    ///
+    /// If the old node is drained, the reservation is only a fallback in case no other node fits. That fallback is made
+    /// even after a failed start, and also if the child's supervisor is stopping and may start again.
     fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
@@ -273,16 +280,16 @@ impl Transition<'_> {
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
                 let owed = owed(&self.cluster, run).max(start_delay);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
-                // A temporary child must not return to the drained node, because the drain would stop it again, over
-                // and over.
+                // Drop a temporary child's reservation on a drained node. If the child returned there, the drain would
+                // stop it again, over and over.
                 if self.cluster.follows(RULES_5)
                     && is_temporary(&self.cluster, path)
                     && has_drained_reservation(&self.cluster, path)
                 {
                     self.release_reservation(path);
                 }
-                // The other temporary members of its group lose their reservations on drained nodes too, or they would
-                // draw this child back there.
+                // Also drop the reservations that the other temporary members of its group have on drained nodes.
+                // Otherwise those members could return there, and this child would be placed with them.
                 if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
                     temporary_drained_reservations(&self.cluster, path)
                         .iter()
@@ -342,8 +349,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Handles a failed start. The node gets a penalty, and another node is tried. The budget is charged only once two
-    /// nodes, or all that could take the child, have failed to start it.
+    /// Handles a failed start. Another node is tried, and placement avoids this node for a while. The restart budget is
+    /// charged only once two nodes, or all that could take the child, have failed to start it.
     fn start_failed(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         self.note_refusal(path, run, &cause);
         let refused = &self.process(path).refused_by;
@@ -369,7 +376,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Tries a temporary child whose start failed on another node, without restarting its group.
+    /// Handles the failed start of a temporary child. The child is tried on another node, without a restart of its
+    /// group. It is given up if `enough` nodes have failed, no other node fits, or its group is restarting.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
         let another = fits_elsewhere_alone(self.view(), path);
         if enough || !another || is_taken_down(&self.cluster, path) {
@@ -409,7 +417,8 @@ impl Transition<'_> {
             }
             (Some(ExitAction::Escalate), _) if self.cluster.rollouts.is_unproven(path) => hold_down(self, path, &cause),
             (Some(ExitAction::Escalate), _) => {
-                // The supervisor may restart after the escalation, and start this child again.
+                // The supervisor may restart after the escalation. If the child's node is drained, reserve its slots
+                // there, in case no other node has room then.
                 self.reserve_on_drained_node(path, run);
                 self.escalate_at_once(path, cause);
             }
@@ -482,7 +491,8 @@ impl Transition<'_> {
                 Err(escalation) => {
                     let payer = format!("budget of {parent}, which is spent");
                     self.note(path, &cause, true, payer, format!("escalated to {parent}"));
-                    // The supervisor may restart after the escalation, and start this child again.
+                    // The supervisor may restart after the escalation. If the child's node is drained, reserve its
+                    // slots there, in case no other node has room then.
                     self.reserve_on_drained_node(path, run);
                     self.escalate(&parent, escalation);
                 }
@@ -533,8 +543,8 @@ impl Transition<'_> {
 pub(super) enum OwnCharge {
     /// The child's own budget paid. The text describes the charge for the history.
     Paid(String),
-    /// The supervisor's budget must pay, with this cause. The text is set if the child has its own budget, which is
-    /// spent.
+    /// The supervisor's budget must be charged, with this cause. If the child has its own budget and has exhausted it,
+    /// the text says so for the child's history.
     Passed(Arc<CauseChain>, Option<String>),
 }
 
@@ -546,8 +556,8 @@ fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
     }
 }
 
-/// The history's text for what happens next to a child that stays down for now. The outermost stopping supervisor
-/// decides.
+/// Describes for a child's history what happens to it after this stop, for example "starts again with its supervisor".
+/// If several supervisors above it are stopping, the outermost one decides.
 fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
     let stops = cluster.above(path).filter_map(|(at, above)| match &above.phase {
         SupervisorPhase::Stopping { then, .. } => Some((at.depth(), then)),
@@ -564,7 +574,8 @@ fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
     }
 }
 
-/// The remaining start delay of a run that had not started yet. Moving to another node does not shorten the delay.
+/// The rest of a run's start delay, or zero if the run has started. The child's next run must still wait that long, so
+/// that moving to another node does not shorten a backoff.
 fn owed(cluster: &Cluster, run: &Run) -> Duration {
     let waited = cluster.head.now.saturating_sub(run.since);
     let waits = matches!(run.stage, Stage::Assigned);

@@ -21,11 +21,11 @@ use crate::tree::jobs::has_new_work;
 
 const PAYER: &str = "nobody: a job spends no restart budget";
 
-/// The facts about a job's ended run that its cause does not contain.
+/// Facts about an ended run of a job that are needed to record its result and to decide on a retry.
 #[derive(Clone, Copy)]
 pub(super) struct JobEnding {
-    /// The scheduled time and the earlier failures of the run. It is `None` if the run began before the child became
-    /// this kind of job.
+    /// The time for which the run was scheduled, and how often it has been retried. It is `None` if the run began
+    /// before a new spec made the child a job, or added or removed its schedule.
     occasion: Option<Occasion>,
     /// The duration of the run. It is `None` if it is certain that no process has started.
     ran: Option<Duration>,
@@ -89,8 +89,9 @@ impl Transition<'_> {
             self.note_failure(path, occasion.time, message);
         }
         if let Some(why) = unwanted {
-            // A group restart may still be under way although a new spec has changed the supervisor's strategy. That
-            // restart must not mark the job as finished unless it has succeeded.
+            // A group restart may be under way although a new spec has since changed the supervisor's strategy.
+            // `stay_down` can then mark the job as finished. Undo that below unless the job has succeeded, so that it
+            // runs again.
             let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
             self.stay_down(path, run, cause, &why, start_delay);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
@@ -145,8 +146,8 @@ impl Transition<'_> {
         (retries, has_new_work(&old, &new), old.cron().is_some() == new.cron().is_some())
     }
 
-    /// Records a failed start, and returns whether another node may try the job. That costs no retry, because the
-    /// program has done nothing yet.
+    /// Records that a node failed to start a job, and returns whether another node may try. That try does not count
+    /// against the job's `retries`, because the program has not run yet.
     fn has_another_node(&mut self, path: &Path, run: &Run, cause: &CauseChain) -> bool {
         self.note_refusal(path, run, cause);
         self.process(path).refused_by.len() < REFUSALS_BEFORE_CHARGE && fits_elsewhere_alone(self.view(), path)
@@ -166,7 +167,7 @@ impl Transition<'_> {
 }
 
 impl JobEnding {
-    /// Adds the duration of the run to a cause whose message lacks it.
+    /// Appends the duration of the job's run to the message of `cause`, unless this class of cause already states it.
     pub(super) fn add_duration(self, cause: &mut Cause) {
         let lacks_it = matches!(cause.class, CauseClass::Stopped | CauseClass::NodeLost | CauseClass::Unhealthy);
         if let Some(ran) = self.ran.filter(|ran| lacks_it && !ran.is_zero()) {

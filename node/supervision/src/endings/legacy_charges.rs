@@ -1,5 +1,5 @@
-//! Deferred charges of the rules before version 7. There, the results of later messages could decide whether a budget
-//! or a message was charged for a worker's crash.
+//! Charges restart budgets for earlier crashes of workers. Only versions of the state machine before 7 do this. They
+//! could wait for the results of later messages before they blamed a crash on the worker or on a message.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ struct LateCharge {
 }
 
 impl Transition<'_> {
-    /// Applies the deferred charges on the agenda. Each updates a worker's history, and charges a budget if no message
-    /// was to blame.
+    /// Applies the decisions that this command has made about who is to blame for earlier crashes of workers. Each
+    /// decision updates the worker's history, and charges a restart budget if no message was at fault.
     pub fn apply_deferred_charges(&mut self) {
         for DeferredCharge { worker, pending, is_for_budget, text } in self.agenda.take_payers() {
             while let Some(member) = self.cluster.member(&worker)
@@ -48,8 +48,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Charges a budget for an earlier crash, and adds a second history entry for it. Only rules before version 4 do
-    /// this.
+    /// Charges a restart budget for an earlier crash of a worker, and adds a second history entry for that crash. Only
+    /// versions of the state machine before 4 do this.
     pub(super) fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
         let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
         let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
@@ -70,8 +70,8 @@ impl Transition<'_> {
         member.rate.count(now);
         let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
         let (paid, cause) = match self.charge_own(path, cause) {
-            // The worker has restarted by now, so it does not fail at once. Its budget stays spent, so it fails if it
-            // crashes again soon.
+            // This late charge exhausts the budget of a worker that fails without escalating. The worker has already
+            // restarted, so let it run. Keep its budget exhausted, so that it fails if it crashes again soon.
             OwnCharge::Passed(..) if let Some(full) = isolated => {
                 self.process(path).window = full;
                 (Ok("its own budget, which is spent".into()), cause.clone())

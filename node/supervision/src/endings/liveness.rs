@@ -1,7 +1,7 @@
 //! Decides when a run that fails its liveness check is stopped.
 //!
 //! A single child is stopped at once. The workers of a pool restart one at a time, so that an overload or a broken
-//! dependency cannot take the whole pool down. The worker that is restarting has the *turn*.
+//! dependency cannot take the whole pool down.
 
 use pando_protocol::ids::{ChildId, Path};
 
@@ -85,8 +85,11 @@ impl Transition<'_> {
         }
     }
 
-    /// Takes an ended run out of its pool's queue of unhealthy workers. If a restarted worker ends before it is ready,
-    /// the next worker may restart, unless a common dependency is the likely cause.
+    /// Removes an ended run from its pool's queue of unhealthy workers that wait for a restart.
+    ///
+    /// If the run was itself such a restart and never became ready, the next worker in the queue may restart now. The
+    /// exception is a pool whose workers all fail their liveness check, because a shared dependency is then the likely
+    /// cause.
     pub(crate) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
             && let Some((pool, index)) = place_in_pool(&self.cluster, path)
@@ -141,7 +144,8 @@ fn is_checked(cluster: &Cluster, path: &Path) -> bool {
     cluster.process(path).is_some_and(|process| process.spec.alive.is_some())
 }
 
-/// Whether a result of this worker's liveness check can be expected without the help of an operator.
+/// Whether this worker runs or will start by itself, and so will report a liveness result. If not, its pool must not
+/// wait for it to recover.
 fn will_report(cluster: &Cluster, worker: &Path) -> bool {
     is_checked(cluster, worker)
         && cluster.process(worker).is_some_and(|process| match &process.phase {

@@ -26,8 +26,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Restarts a worker without charging a budget. From rules version 7 on it always gets the base backoff delay,
-    /// because its mailbox slows down a worker that keeps failing.
+    /// Restarts a worker without charging a restart budget. From version 7 of the state machine on, the backoff delay
+    /// does not grow, because the mailbox already slows down a worker that keeps failing.
     pub(super) fn restart_worker(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
         if !self.cluster.follows(RULES_7) {
             return self.restart_uncharged(path, run, cause, payer);
@@ -39,8 +39,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Counts the restart after a run as free, unless a budget paid for it. `charged` is the child's number of charged
-    /// restarts before the run ended.
+    /// Updates a child's count of uncharged restarts, if it restarts after `run` and no budget was charged for that.
+    /// `charged` is its number of charged restarts before the run ended, so a higher number now shows a charge.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
         let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else { return };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));

@@ -17,8 +17,8 @@ impl Mail<'_> {
     /// Inserts a mailbox from a backup at `path`. The saved mailbox must have no workers. If this cluster already has a
     /// mailbox at `path`, that mailbox must be new and empty.
     pub fn adopt(&mut self, path: &Path, mut saved: Mailbox) {
-        // These fields refer to the timers, totals or cluster time of the old cluster, so their saved values are
-        // invalid here.
+        // Reset the fields that refer to the timers, byte totals or clock of the old cluster, because their saved
+        // values are invalid here.
         saved.wake = self.cluster.mailbox(path).and_then(|empty| empty.wake);
         (saved.summed, saved.ids_summed, saved.scheduled.timer, saved.searcher) = Default::default();
         (saved.enqueue_rate, saved.done_rate, saved.throttle, saved.next_last_attempt) = Default::default();

@@ -59,10 +59,12 @@ impl Mail<'_> {
             Payer::NodeLoss => counters.node_losses += 1,
             Payer::Nobody => counters.unpaid += 1,
             Payer::OneOfSeveral => counters.several += 1,
-            // These attempts are counted when the charge is made or decided.
+            // Count nothing here. These attempts are counted elsewhere, when the message is charged or the blame is
+            // decided.
             Payer::Message | Payer::Undecided | Payer::Replaced => {}
         }
-        // A full mailbox or cluster cannot refuse the record of an attempt, so it stores a shortened one.
+        // The attempt must be recorded even if the mailbox or the cluster is full. In that case, drop its standard
+        // error and shorten its reason.
         let is_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
         let mailbox = self.mailbox(at);
         if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
@@ -123,19 +125,21 @@ impl Mail<'_> {
         mailbox.move_to(number, state);
     }
 
-    /// Moves a waiting message to the queue that fits it now, without marking it as delivered.
+    /// Moves a message to the queue that matches its current state. Unlike `put_back_until`, this does not mark the
+    /// message as delivered, so its next delivery need not count as a redelivery.
     pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
         let Some(message) = self.mailbox(path).messages.get(number) else { return };
         let was_delivered = message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered);
         self.put_back_until(path, number, until);
-        // `put_back_until` marks the message as delivered. Undo that, because it may have had no delivery in this life.
+        // `put_back_until` marks the message as delivered. Restore the flag, because no worker may have seen the
+        // message since it was sent or redriven.
         self.mailbox(path).failure_record(number, |failure_record| failure_record.delivered = was_delivered);
     }
 }
 
 impl FailureRecord {
-    /// Drops one stored attempt if the record is full. The first and the newest attempts stay, both of the current life
-    /// and of all lives together.
+    /// Drops one stored attempt if the message's list of attempts is full. The first few and the newest attempts stay,
+    /// both of those since the last redrive and of the whole list.
     fn make_room(&mut self) {
         let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);
         let dispensable = if self.attempts.len() - begin >= LIFE_KEPT {
@@ -146,7 +150,8 @@ impl FailureRecord {
             return;
         };
         let first = dispensable.start;
-        // Prefer to drop an uncharged attempt, such as a return, because it says least about the failure.
+        // Prefer to drop an uncharged attempt, such as one in which the worker gave the message back. It says least
+        // about why the message fails.
         let least = self.attempts[dispensable].iter().position(|kept| kept.payer == Payer::Nobody);
         self.attempts.remove(first + least.unwrap_or(0));
         self.left_out += 1;

@@ -1,8 +1,8 @@
 //! Chooses the next message to deliver, and the worker that gets it. See `docs/failed-messages.md`.
 //!
-//! The order of priority is: a trial of a message that is suspected of node losses, a message for a sick worker, a
-//! round of suspects, the retry of a culprit, and the oldest other message. A *suspect* is one of several messages that
-//! a worker crashed on. A *culprit* is a message that has crashed a worker alone.
+//! A *culprit* is a message that has crashed a worker alone. A *suspect* is one of several messages that a worker
+//! crashed on. Deliveries are chosen in this order: a message that must run alone on a node because it may kill nodes,
+//! a message for a sick worker, a batch of suspects, the retry of a culprit, and the oldest other message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,7 +30,8 @@ impl Choice {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Company {
     Any,
-    /// The worker may hold only the other suspects of the same round.
+    /// The worker may hold only this batch of messages, which are retried together to find out which one crashed a
+    /// worker.
     Suspects,
     /// The worker may hold no other message.
     NoneAtWorker,
@@ -38,7 +39,8 @@ pub(super) enum Company {
     NoneOnNode,
 }
 
-/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox runs a trial.
+/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
+/// whether one of its messages kills nodes.
 pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
     let mut chooser = Chooser { mailbox, now, closed_nodes: mailbox.risky.values().collect(), reserved: None };
     chooser
@@ -52,9 +54,10 @@ pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Dur
 struct Chooser<'m> {
     mailbox: &'m Mailbox,
     now: Duration,
-    /// The nodes that get no messages, because they run a trial or must become empty for one.
+    /// The nodes that get no messages now. On each, a message that may kill nodes runs alone, or will once the node
+    /// holds no other.
     closed_nodes: BTreeSet<&'m NodeName>,
-    /// A worker that gets no messages, because it must become empty for suspects or a culprit.
+    /// A worker that gets no new messages, so that it becomes idle and can retry messages that may have caused a crash.
     reserved: Option<&'m Path>,
 }
 
@@ -73,8 +76,8 @@ impl<'m> Chooser<'m> {
     /// Whether a worker may get a message that has been tried before.
     fn may_retry(&self, worker: &Worker, number: u64) -> bool {
         let is_last = self.mailbox.is_last_attempt(number);
-        // If the worker has failed recently, a new message shows better whether the worker is at fault. And a last
-        // attempt is safer with a healthy worker.
+        // A worker that has failed since its last success gets untried messages first, because they show better whether
+        // the worker is at fault. It also gets no message's last attempt while a healthy worker exists.
         let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
         let is_held_back = worker.setbacks.is_some() && must_wait;
         !is_held_back && !self.is_too_early(worker, number)
@@ -84,8 +87,8 @@ impl<'m> Chooser<'m> {
         worker.is_sick() && self.now < self.mailbox.next_last_attempt && self.mailbox.is_last_attempt(number)
     }
 
-    /// Chooses a node on which to run, alone, a message that is suspected of node losses. While other messages wait,
-    /// only one such trial runs at a time, so that the other nodes can still handle them.
+    /// Chooses a node on which a message that may have killed nodes can run alone, so that a further loss proves its
+    /// guilt. While other messages wait, only one such test runs at a time, so that the other nodes can handle them.
     fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
         let (mailbox, Queues { fresh, again, risky, suspects, culprits, .. }) = (self.mailbox, &self.mailbox.queues);
         let number = risky.first()?;
@@ -108,8 +111,8 @@ impl<'m> Chooser<'m> {
         Some(Choice::one(number, worker.clone(), Company::NoneOnNode))
     }
 
-    /// Chooses the message with the fewest attempts for a sick worker. Among untried messages it takes the newest, so
-    /// that a series of bad messages at the front cannot hide that the worker has recovered.
+    /// Chooses the message with the fewest attempts for a sick worker. Among untried messages it takes the newest. The
+    /// oldest may be a series of bad messages, on which even a recovered worker would keep failing.
     fn for_sick_worker(&self) -> Option<Choice> {
         let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
             (self.mailbox, &self.mailbox.queues);
@@ -125,7 +128,7 @@ impl<'m> Chooser<'m> {
         let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
         let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| count_visit());
         let worker = sick.find(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open));
-        // The same conditions hold for all sick workers, so checking the first one is enough.
+        // `may_get` gives the same answer for all sick workers, so checking the first one is enough.
         let worker = worker.filter(|path| may_get(&mailbox.workers[*path]))?;
         // Do not retry a message on the worker that had it last if a healthy worker is idle.
         let mut idle = self.free().take_while(|(_, other)| other.held() == 0);
@@ -133,8 +136,9 @@ impl<'m> Chooser<'m> {
         (!is_avoided || !fresh.is_empty()).then(|| Choice::one(number, worker.clone(), Company::NoneAtWorker))
     }
 
-    /// Chooses the next round of suspects in the search for a culprit. Only one worker at a time gets suspects. That is
-    /// the worker that crashed, if it comes back and is not sick.
+    /// After a worker has crashed on several messages, chooses the next batch of them to retry, in order to find the
+    /// one that caused the crash. Only one worker at a time gets such batches. That is the worker that crashed, if it
+    /// comes back and is not sick.
     fn search(&mut self) -> Option<Choice> {
         let mailbox = self.mailbox;
         mailbox.queues.suspects.first()?;
@@ -163,8 +167,8 @@ impl<'m> Chooser<'m> {
         Some(Choice { first: round.remove(0), more: round, worker: path.clone(), company: Company::Suspects })
     }
 
-    /// Chooses an idle worker for the retry of a culprit, which must run alone. If none is idle, one worker gets no
-    /// more messages until it is empty, unless a worker is already occupied by messages that run alone.
+    /// Chooses an idle worker to retry a message that has crashed a worker by itself, and so must run alone. If none is
+    /// idle, one worker gets no new messages until it is. No worker is emptied while another already runs such retries.
     fn culprit(&mut self) -> Option<Choice> {
         let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
         let (first, worker) = self.for_retry(number).next()?;
@@ -182,7 +186,8 @@ impl<'m> Chooser<'m> {
         self.free().filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
     }
 
-    /// The workers that are not sick, and can take one more message without a buffer.
+    /// The workers that are not sick and hold fewer messages than their prefetch, so that their node would not have to
+    /// buffer the next one.
     fn with_room(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         let mailbox = self.mailbox;
         let emptiest = self.free().take_while(|(_, worker)| worker.held() < mailbox.spec.prefetch.max(1).into());
@@ -191,8 +196,9 @@ impl<'m> Chooser<'m> {
 
     /// Chooses the oldest message. If that is a retry which no worker may take now, newer messages overtake it.
     ///
-    /// A retry never goes into a node's buffer, so no buffer is refilled while a retry waits. Otherwise a backlog would
-    /// keep all buffers full, and the retry would wait until the backlog ends.
+    /// Nodes buffer messages beyond a worker's prefetch, but a retry goes only to a worker that is below its prefetch.
+    /// So these buffers are not refilled while a retry waits. Otherwise a backlog would keep every worker at its
+    /// prefetch, and the retry would wait until the backlog ends.
     fn usual(&self) -> Option<Choice> {
         let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
@@ -211,7 +217,8 @@ impl<'m> Chooser<'m> {
     }
 }
 
-/// Whether a worker holds its whole prefetch and has reported no result lately. Its node then buffers no more messages.
+/// Whether a worker holds its whole prefetch and has reported no result lately. No further messages are then sent to
+/// its node to be buffered for it.
 pub(super) fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> bool {
     has_enough(mailbox, worker) && worker.run.as_ref().is_some_and(|run| run.pace.is_stale(now))
 }

@@ -33,13 +33,14 @@ impl Mail<'_> {
         self.cluster.follows(RULES_4)
     }
 
-    /// Whether the cluster still follows a rules version before 7, so that the module `legacy` handles failed messages.
+    /// Whether the cluster still runs a version of the state machine before 7, in which the module `legacy` handles
+    /// failed messages.
     pub(super) fn is_legacy(&self) -> bool {
         !self.cluster.follows(RULES_7)
     }
 
-    /// Returns the mailbox at `path` for modification, and notes the change on the agenda. Panics if there is no such
-    /// mailbox.
+    /// Returns the mailbox at `path` for modification, and marks it as changed by the current command. Panics if there
+    /// is no such mailbox.
     pub(super) fn mailbox(&mut self, path: &Path) -> &mut Mailbox {
         self.agenda.mailbox_changed(path);
         Arc::make_mut(self.cluster.mail.get_mut(path).unwrap_or_else(|| panic!("no mailbox {path}")))
@@ -61,7 +62,7 @@ impl Mail<'_> {
         self.events.push(self.cluster.add_event(kind, Some(path), None, text, None, self.wall));
     }
 
-    /// Adds an event that stores only its values. The sentence is formatted when somebody reads the event.
+    /// Adds an event that stores only `facts`. Its text is formatted from them when somebody reads the event.
     pub(super) fn report(&mut self, path: &Path, facts: EventFacts) {
         self.events.push(self.cluster.add_event(facts.kind(), Some(path), None, String::new(), Some(facts), self.wall));
     }

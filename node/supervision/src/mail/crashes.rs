@@ -21,7 +21,8 @@ use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
 use crate::state::cluster::{Run, StopReason};
 use crate::state::run_end::RunEnd;
 
-/// The length of the quiet test. If a run survives this long without messages, the worker does not crash by itself.
+/// If a worker crashes before it starts any of its messages, its next run gets none for this long. If that run
+/// survives, the messages are blamed for the crash, and otherwise the worker.
 pub(super) const QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// Whether the end of a worker's run is blamed on its messages, on the worker, or on neither.
@@ -70,7 +71,8 @@ impl Mail<'_> {
         let ended = mailbox.worker(worker, |worker| worker.run.take_if(|known| known.incarnation == run.incarnation));
         let Some(ended) = ended else { return Blame::default() };
         let is_recycled = class == Some(CauseClass::Normal) && ended.has_handled;
-        // If the worker had started nothing, only a crash or a hang casts suspicion on its messages.
+        // Decide whether the messages that the worker had received but not started may have caused its end. If it had
+        // started none, they count only after a crash or a hang.
         let has_crashed = !is_recycled && class != Some(CauseClass::ReaperLost);
         let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) { unstarted } else { &[] };
         let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
@@ -98,11 +100,12 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(at);
         if was_searching || mailbox.searcher.is_none() {
-            // The next run of this worker starts empty, so no other worker has to be emptied for the suspects.
+            // Let this worker retry the messages that it crashed on. Its next run starts without messages, so no other
+            // worker has to be emptied for that.
             mailbox.searcher = Some(worker.clone());
         }
-        // This worker does not report starts, so it may have exited before it began the message. The message is not
-        // charged, and its retry on the next run shows whether it is poison.
+        // The worker exited normally while it held one message. It does not report which messages it starts, so it may
+        // never have begun this one. Retry the message alone and uncharged, which shows whether it ends workers.
         if let [held] = suspects.as_slice()
             && is_recycled
             && !ended.readiness.starts
@@ -153,15 +156,15 @@ impl Mail<'_> {
         Blame { messages: Some(payer), is_evidence_against_worker, is_recycled: false }
     }
 
-    /// Blames a crash of the worker on these messages. A single one is charged, and several become suspects. Messages
-    /// that have been purged since the crash are skipped.
+    /// Blames a worker's crash on these messages. A single message is charged an attempt. Several are retried in two
+    /// halves, to find the one at fault. Messages that have been purged since the crash are skipped.
     fn convict(&mut self, at: &Path, worker: &Path, messages: Vec<u64>) {
         let (payer, suspicion) = match messages.len() {
             1 => (Payer::Message, Suspicion::Culprit),
             count => (Payer::OneOfSeveral, Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX))),
         };
-        // Count the crash against the worker under the oldest message. Consecutive crashes in one search share that
-        // message, so they count only once towards `suspect_after`.
+        // A worker becomes sick after it fails on `suspect_after` different messages. Record this crash under the
+        // oldest message only. Further crashes on smaller batches with the same oldest message then do not count again.
         if let Some(oldest) = messages.iter().min() {
             let failure_record =
                 self.mailbox(at).messages.get(*oldest).and_then(|message| message.failure_record.as_ref());
@@ -178,7 +181,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Decides what is charged for a message's last crash. Returns `false` if that was already decided.
+    /// Records `payer` as the one to blame for the last crash that this message was involved in, and updates the
+    /// counters. Returns `false` if no crash of the message was waiting for that decision.
     pub(super) fn settle_doubt(&mut self, at: &Path, number: u64, payer: Payer) -> bool {
         let (is_legacy, mailbox) = (self.is_legacy(), self.mailbox(at));
         if is_legacy || mailbox.messages.get(number).is_none_or(|message| message.counted() == message.charged()) {
@@ -197,22 +201,23 @@ impl Mail<'_> {
         true
     }
 
-    /// Ends the quiet test of a worker that has survived a second without messages. Its messages are blamed for the
-    /// crash.
+    /// Blames a worker's last crash on the messages that it held. Call this when its next run has survived a second
+    /// without messages, which shows that it does not crash by itself.
     pub(super) fn pass_quiet(&mut self, at: &Path, worker: &Path) {
         if let Some(quiet) = self.mailbox(at).worker(worker, |worker| worker.quiet.take()) {
             self.convict(at, worker, quiet.messages.clone());
         }
     }
 
-    /// Clears the messages of a worker that died during its quiet test, and blames the worker. Its next run is tested
-    /// again.
+    /// If a worker was kept without messages after a crash and has died anyway, blames the worker for that crash and
+    /// releases the messages uncharged. Its next run is kept without messages too.
     fn fail_quiet(&mut self, at: &Path, worker: &Path) {
         let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
         self.release(at, quiet, Payer::Worker);
     }
 
-    /// Cancels the quiet test of a worker that was stopped or lost. Nothing is charged for the crash.
+    /// Cancels the test of whether a worker also crashes without messages, because the worker was stopped or lost. The
+    /// messages of its earlier crash return to the queue uncharged.
     pub(super) fn call_off_quiet(&mut self, at: &Path, worker: &Path) {
         let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.take());
         self.release(at, quiet, Payer::Nobody);
@@ -226,8 +231,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Clears `Mailbox::searcher` once no suspects are left, so that the next worker that crashes can run the next
-    /// search.
+    /// Clears `Mailbox::searcher`, the worker that retries the messages of a crash in halves, once it has none left to
+    /// retry. The next worker that crashes can then take that role.
     pub(super) fn end_search_if_over(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| mailbox.queues.suspects.is_empty()) else {
             return;
@@ -239,8 +244,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Cancels the quiet test and the search of each worker whose next run cannot start now, if another worker is
-    /// ready. Otherwise their messages would wait for that run.
+    /// After a crash, the messages involved wait for the next run of the same worker, which tests whether they caused
+    /// it. If that run cannot start now and another worker is ready, this releases them to the other workers.
     pub(super) fn stop_waiting_for_absent_workers(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at) else { return };
         let is_absent = |path: &&Path| {
@@ -267,7 +272,7 @@ impl Mailbox {
     }
 }
 
-/// Whether the message has been charged for a crash, in any of its lives.
+/// Whether the message has ever been charged for a crash, even before a redrive.
 fn has_crashed_a_worker(message: &Message) -> bool {
     let mut attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
     attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)

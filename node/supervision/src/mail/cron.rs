@@ -1,5 +1,5 @@
-//! Cron schedules. The leader computes when a schedule is due. These rules then send its message, or return the job to
-//! run.
+//! Cron schedules. The leader computes when a schedule is due. This module then sends the schedule's message, or
+//! reports that its job must run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use crate::command::EventKind;
 use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 
 impl Mail<'_> {
-    /// Replaces the schedules of a mailbox. A schedule that the mailbox already has keeps its position in time.
+    /// Replaces the cron schedules of a mailbox. A schedule that the mailbox already has keeps its next due time.
     pub(super) fn put_schedules(&mut self, mailbox: &Path, specs: &[ScheduleSpec]) {
         let timetable = &mut self.cluster.timetable;
         let mut old: BTreeMap<_, _> = timetable.of(mailbox).map(|(id, one)| (id.clone(), one.clone())).collect();
-        // An earlier leader with a faster clock may have fired times that are still in the future for this leader. A
-        // schedule with an edited expression must not fire those again.
+        // A new schedule starts after the latest time that any old one has handled. An earlier leader with a faster
+        // clock may have fired times that this leader has not reached yet, and an edited schedule must not fire them
+        // again.
         let handled = old.values().map(|one| one.position.handled).fold(self.wall, u64::max);
         let mut twins = BTreeMap::new();
         for spec in specs {
@@ -74,8 +75,8 @@ impl Mail<'_> {
         job
     }
 
-    /// Sends the message of a schedule. A full mailbox still takes one message from each schedule, so that a short
-    /// backlog does not cause a nightly task to be skipped.
+    /// Sends the message of a cron schedule. If the mailbox is full, the message is skipped only if the schedule's
+    /// previous message is still there. So a short backlog does not cause a nightly task to be skipped.
     fn fire(&mut self, id: &ScheduleId, schedule: &mut Schedule, time: u64, is_memory_short: bool) {
         let Some(mailbox) = self.cluster.mailbox(&id.mailbox) else { return };
         let headers = [(SCHEDULED_FOR.into(), timestamp::full(time))].into();

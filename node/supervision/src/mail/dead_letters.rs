@@ -32,7 +32,7 @@ impl Mail<'_> {
         self.report_death(at, text);
     }
 
-    /// Makes a message a dead letter that keeps its failure record. This adds no event.
+    /// Makes a message a dead letter, which keeps the history of its attempts. Unlike `die`, this adds no event.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, mut why: String) {
         let (now, wall, is_legacy) = (self.now(), self.wall, self.is_legacy());
         self.legacy_leaves(at, number);
@@ -166,7 +166,7 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
 }
 
 impl FailureRecord {
-    /// Starts a new life of the message. The counts are reset, and the earlier attempts stay on record.
+    /// Resets the counts of attempts and node losses for a redrive. The records of the earlier attempts stay.
     fn begin_life(&mut self) {
         self.life += 1;
         (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
@@ -176,7 +176,7 @@ impl FailureRecord {
 }
 
 impl Mailbox {
-    /// Turns a dead letter back into a waiting message, which starts a new life.
+    /// Turns a dead letter back into a waiting message, whose attempts count from zero again.
     pub(super) fn revive(&mut self, number: u64, state: State) {
         let Some(letter) = self.dead.remove(&number) else { return };
         self.bytes -= letter.weight();

@@ -13,8 +13,8 @@ use crate::state::cluster::Cluster;
 use crate::versions::RULES_7;
 
 impl Mail<'_> {
-    /// Delivers as many messages of a mailbox as possible. Returns whether the step's work limit ended the deliveries
-    /// early.
+    /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
+    /// do only a limited amount of work.
     pub fn deliver(&mut self, at: &Path) -> bool {
         self.stop_waiting_for_absent_workers(at);
         self.end_search_if_over(at);
@@ -117,8 +117,8 @@ pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<
     (cluster.nodes.get(node)?.rules < RULES_7).then_some(node)
 }
 
-/// The unsettled deliveries of a session whose numbers are greater than `after`, in order. Their total size is at most
-/// `bytes`, but the first one is always included.
+/// The messages that the workers of a node's session hold, in the order of delivery, beginning after the delivery
+/// number `after`. Their total size is at most `bytes`, but the first one is always included.
 pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
     let Some(session) = cluster.session(node, session) else { return Vec::new() };
     let (mut found, mut weight) = (Vec::new(), 0);
@@ -129,10 +129,12 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         let mut marks = Marks::default();
         marks.key = known.content.key().map(ToString::to_string);
         marks.state = mailbox.state_of(known.content.key());
-        // The state may be sent as base64. The key and the state each also need a header name and two lengths.
+        // Count the key and its state towards the size of the batch. The state may grow by a third as base64, and 64
+        // bytes cover the header names and length prefixes.
         weight +=
             marks.key.as_ref().map_or(0, |_| 64 + marks.state.as_ref().map_or(0, |state| state.len() as u64 * 4 / 3));
-        // Estimate the size in a frame, which also holds the worker's path and the lengths of each header.
+        // Estimate the size of the message on the wire, including the worker's path and the length prefixes of each
+        // header.
         let label = known.content.label();
         weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
         weight += if known.failure_record.is_some() { REDELIVERED.len() as u64 + 22 } else { 0 };

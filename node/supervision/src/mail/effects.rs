@@ -15,8 +15,8 @@ use super::sending::Accepted;
 use crate::state::cluster::Cluster;
 
 impl Mail<'_> {
-    /// Settles a message as done and applies its effects. If an effect is refused, the message becomes a dead letter
-    /// instead.
+    /// Marks a message as done, stores the new state of its key and sends its follow-up messages. If any of that is
+    /// refused, none of it happens, and the message becomes a dead letter.
     pub(super) fn done_with(&mut self, held: &Delivery, node: &NodeName, mut effects: Effects) {
         let at = &held.mailbox;
         let key = self.mailbox(at).messages.get(held.message).and_then(|message| message.content.key().cloned());
@@ -28,7 +28,8 @@ impl Mail<'_> {
         };
         let stores_state = matches!(effects.state, StateChange::Replace(_));
         let targets: BTreeSet<_> = follow_ups.iter().map(|(to, ..)| to).chain(stores_state.then_some(at)).collect();
-        // A stored reply expires by itself, so its bytes do not count as growth of the mailbox.
+        // Note the sizes of the affected mailboxes, to see later whether this result made them grow. Add the reply in
+        // advance so that it does not count as growth, because a stored reply expires by itself.
         let reply = effects.reply.as_ref().map_or(0, |reply| reply.len() as u64);
         let size = |to: &Path| (to.clone(), Size::of(self.cluster, at, to).plus(reply));
         let sizes: Vec<_> = targets.into_iter().map(size).collect();
@@ -49,7 +50,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Validates the effects, and takes the follow-up messages out of them, each with its target and its due time.
+    /// Validates the state change and the follow-up messages in a worker's result. Takes the messages out of `effects`,
+    /// and returns each with its destination mailbox and its due time.
     fn check(
         &self,
         worker: &Path,
@@ -72,8 +74,8 @@ impl Mail<'_> {
     }
 }
 
-/// Checks that a worker may send a follow-up message to `to`. The error text is stored in the replicated state, so it
-/// must not reuse the text of a `Rejection`, whose wording may change.
+/// Checks that a worker may send a follow-up message to `to`. The error text is stored in the replicated state, so all
+/// builds must produce the same text. That is why it does not come from a `Rejection`, whose wording may change.
 fn check_target(cluster: &Cluster, worker: &Path, to: &Path) -> Result<(), String> {
     if let Some(why) = why_forbidden(cluster, worker, to) {
         return Err(format!("{worker} may not send to {to}: {why}"));

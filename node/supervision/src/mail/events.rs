@@ -1,4 +1,5 @@
-//! Limits the events of one mailbox, so that a bad batch does not push all other events out of the state.
+//! Limits how many events one mailbox causes. The cluster keeps only its newest events, so a flood of dead letters
+//! would otherwise push out all others.
 
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ impl Mail<'_> {
         self.flush_deaths(at);
     }
 
-    /// Adds an event for the unreported dead letters if the interval has passed, or if the mailbox is about to be
-    /// removed.
+    /// Adds one event for all dead letters that have not been reported yet. It does nothing if the last such event is
+    /// too recent, unless the mailbox is about to be removed.
     pub(super) fn flush_deaths(&mut self, at: &Path) {
         let (now, mailbox) = (self.now(), self.mailbox(at));
         if mailbox.throttle.due().is_none_or(|due| due > now && !mailbox.is_over()) {

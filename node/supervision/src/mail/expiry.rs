@@ -7,8 +7,8 @@ use super::context::Mail;
 use crate::state::steps::CHILD;
 
 impl Mail<'_> {
-    /// Makes the expired messages of a mailbox dead letters. Returns whether the step's work limit was reached before
-    /// the last one.
+    /// Turns the expired messages of a mailbox into dead letters. Returns `true` if some are left, because one command
+    /// may do only a limited amount of work.
     pub(super) fn expire(&mut self, at: &Path) -> bool {
         loop {
             let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());

@@ -16,7 +16,8 @@ use crate::versions::RULES_4;
 /// All mailboxes share one sequence of message numbers. Each mailbox reserves blocks of this size, because consecutive
 /// numbers take less memory.
 const BLOCK: u64 = 1_000;
-/// A message number that is assumed to be unused. A mailbox would need half a year at full speed to reach it.
+/// A message number that no mailbox is assumed to have reached, as that would take half a year at full speed. Numbering
+/// continues from here if the numbers of removed mailboxes are unknown.
 const NEVER_REACHED: u64 = 1_000_000_000_000;
 
 impl Mail<'_> {
@@ -34,8 +35,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Starts the shared sequence of message numbers above all used ones, if the rules are raised to version 4 or
-    /// later. Before version 4, each mailbox counted from 1, and its count was lost when it was removed.
+    /// Before version 4 of the state machine, each mailbox numbered its messages from 1, and forgot its count when it
+    /// was removed. When the cluster upgrades to version 4 or later, this starts the shared sequence above every number
+    /// that may have been used.
     pub fn skip_used_numbers(&mut self, version: u32) {
         let cluster = &mut *self.cluster;
         if version < RULES_4 || !(MAIL_RULES..RULES_4).contains(&cluster.head.rules) {
@@ -88,8 +90,8 @@ impl Mailbox {
         self.id_bytes += id_weight(id);
     }
 
-    /// Forgets the oldest ids of finished messages until the rest takes at most `bytes`. The newest [`IDS_KEPT`] always
-    /// stay.
+    /// Forgets the oldest ids of finished messages, until the remaining ids take at most `bytes`. The newest
+    /// [`IDS_KEPT`] ids always stay.
     pub fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
         while self.id_bytes > bytes && self.ended_ids.len() > IDS_KEPT {
             let is_early = self.ended_ids.get_min().is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
@@ -108,8 +110,8 @@ impl Mailbox {
     }
 }
 
-/// Builds the rejection for a message that is not in the state that a request needs. The text says where the message
-/// is.
+/// Builds the rejection for a request that names a message which is unknown or in the wrong state. The text says where
+/// the message is, for example with a worker or among the dead letters.
 pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &str) -> Rejection {
     let shown = &id[..id.floor_char_boundary(pando_protocol::mail::MAX_MESSAGE_ID)];
     let why = match mailbox.find(id).map(|number| (number, mailbox.messages.get(number).map(|one| one.state))) {

@@ -1,6 +1,7 @@
 //! Runs the messages of each key one at a time, and lets operators delete the state of keys.
 //!
-//! Only the first message of a key is in a queue. So the rules that choose, retry and blame messages know nothing of keys.
+//! Only the first message of a key is in a delivery queue, and the others wait behind it. So the code that chooses,
+//! retries and blames messages need not know about keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ impl Mailbox {
         self.keys.note_message(key, number, message.state);
     }
 
-    /// Removes a message that has left the mailbox from the line of its key.
+    /// Updates the order of a key's messages after one has left the mailbox. If that was the key's first message, the
+    /// next one can now be delivered.
     pub(super) fn leave_key(&mut self, message: &Message) {
         let Some(key) = message.content.key() else { return };
         let State::Behind(place) = message.state else { return self.release_key(key) };
@@ -44,7 +46,8 @@ impl Mailbox {
         line.behind.remove(&place);
         line.first = next;
         self.keys.behind -= 1;
-        // The next message has had no attempt in its current life, so it needs neither a retry delay nor a trial.
+        // The next message has had no attempt since it was sent or redriven. So it needs no retry delay, and is not
+        // suspected of node losses.
         self.move_to(next, self.messages[next].place(None, u32::MAX));
     }
 
@@ -114,8 +117,8 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Begins a sweep that deletes the states of all keys, if there are any. Older rules store no states, and their
-    /// voters could not read this `Chore`.
+    /// Begins to delete the states of all keys, in batches. It does nothing if there are no states. That keeps
+    /// `Chore::DeleteStates` out of clusters with older voters, which store no states and could not decode it.
     pub(super) fn sweep_states(&mut self) {
         if !self.keys.states.is_empty() {
             self.begin_sweep(Chore::DeleteStates);

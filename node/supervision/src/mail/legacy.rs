@@ -1,7 +1,7 @@
-//! The rule for failed messages before version 7. Voters need it to apply older logs, so nothing in here may change.
+//! The handling of failed messages before version 7 of the state machine. Voters need it to replay older logs, so
+//! nothing in here may change.
 //!
-//! From version 7 on, the state of this rule (strikes, failures and accusations) is empty, so the hooks below do
-//! nothing.
+//! From version 7 on, the fields that this code uses are empty, so the functions below do nothing.
 
 pub(super) mod choice;
 mod crashes;
@@ -22,13 +22,15 @@ impl Mail<'_> {
         self.absolve(at, number, Finding::Innocent);
     }
 
-    /// Closes the open cases of a message that is about to become a dead letter or be purged.
+    /// Closes the undecided crashes that a message was involved in, without a charge. Call this before the message
+    /// becomes a dead letter or is purged.
     pub(super) fn legacy_leaves(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Unknown);
         self.close_strikes(at, number, None);
     }
 
-    /// Decides the open crashes of a message that `worker` has just handled, before the message leaves the mailbox.
+    /// Decides who is charged for earlier crashes on a message that `worker` has now handled. Call this before the
+    /// message leaves the mailbox.
     pub(super) fn legacy_handled(&mut self, at: &Path, number: u64, worker: &Path) {
         self.close_strikes(at, number, Some(worker));
     }
@@ -41,8 +43,8 @@ impl Mail<'_> {
         self.worker_is_well(at, worker);
     }
 
-    /// Closes all undecided crashes without a charge, before the cluster moves to version 7. Waiting suspects stay
-    /// suspects.
+    /// Closes all crashes whose blame is undecided, without a charge, before the cluster moves to version 7 of the
+    /// state machine. Waiting messages that a worker crashed on together are then retried in halves.
     pub fn close_legacy_cases(&mut self) {
         let has_cases = |mailbox: &Mailbox| {
             !mailbox.accusations.is_empty()

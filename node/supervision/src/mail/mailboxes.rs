@@ -17,8 +17,8 @@ use crate::state::subtree::entries_within;
 use crate::state::text::quantity;
 
 impl Mail<'_> {
-    /// Opens the mailboxes that a tree's spec declares, and closes the tree's other mailboxes. `leftover` says what
-    /// happens to the messages in those.
+    /// Opens the mailboxes that a tree's spec declares, and closes the tree's other mailboxes. `leftover` says whether
+    /// the messages of a closed mailbox are purged or become dead letters.
     pub fn put_mailboxes(&mut self, root: &Path, tree: Option<&TreeSpec>, leftover: Leftover) {
         let mut wanted = BTreeMap::new();
         if let Some(tree) = tree {
@@ -82,9 +82,9 @@ impl Mail<'_> {
             self.end_closing(path);
         }
         let mailbox = self.mailbox(path);
-        // Check the waiting messages again if a limit has changed. Some may have used up their attempts now, and others
-        // may belong in another queue. Do the same for a reopened mailbox, whose messages were not checked while it was
-        // closed.
+        // Check the waiting messages again if `max_attempts` or `max_node_losses` has changed. Some may have used up
+        // their attempts now, and others may belong in another queue. Do the same for a reopened mailbox, whose
+        // messages were not checked while it was closed.
         let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_node_losses);
         if was_closed || limits(&mailbox.spec) != limits(spec) {
             mailbox.begin_sweep(Chore::Review);
@@ -95,8 +95,8 @@ impl Mail<'_> {
         self.mail_changed(path);
     }
 
-    /// Closes a mailbox, and begins to purge its messages or make them dead letters. Workers may still settle those
-    /// that they hold.
+    /// Closes a mailbox, and begins to purge its messages or make them dead letters. Workers may still report results
+    /// for the messages that they hold.
     fn close(&mut self, path: &Path, leftover: Leftover) {
         let mailbox = self.mailbox(path);
         if mailbox.closed.is_some() && leftover != Leftover::Purge {

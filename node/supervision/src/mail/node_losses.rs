@@ -17,14 +17,14 @@ use super::context::Mail;
 use super::{Delivery, Payer};
 use crate::versions::RULES_7;
 
-/// A node loss counts only for the first `prefetch` messages of a worker and this many more. The worker may have got
-/// that far, because its last results are lost with the node.
+/// A node loss is blamed only on the first `prefetch` messages of each worker, plus this many. The margin covers
+/// messages that the worker had finished, but whose results were lost with the node.
 ///
-/// Suspecting the whole buffer of a fast worker would cause seconds of trials, and any unrelated node loss during a
-/// trial makes a dead letter.
+/// The node of a fast worker buffers many more. Each blamed message may have to be retried alone on a node, which would
+/// take seconds for a whole buffer. Any unrelated node loss during such a retry would make a dead letter.
 pub(super) const UNREPORTED: u32 = 64;
-/// A suspected message waits this long before its probe, because the nodes of one outage do not fail at the same
-/// instant.
+/// A message from a lost node waits this long before it goes to another node. The nodes of one outage do not fail at
+/// the same instant, and the message should not be blamed twice for one outage.
 const OUTAGE_SPREAD: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
@@ -65,8 +65,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Whether the worker's node must answer a probe before it gets this message. Nodes before version 7 cannot answer
-    /// probes.
+    /// Whether the worker's node must first prove that it is alive, by returning an empty delivery (a probe). That is
+    /// required for a message that is suspected of node losses, unless the node is older than version 7 and cannot
+    /// answer.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
         let failure_record =
             self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
@@ -76,8 +77,8 @@ impl Mail<'_> {
             && node().is_some_and(|node| node.rules >= RULES_7)
     }
 
-    /// Delivers the real message after the node has returned its probe. Returns `false` if it can no longer be
-    /// delivered.
+    /// Delivers a message after the worker's node has proved that it is alive, by returning the empty delivery `probe`.
+    /// Returns `false` if the message can no longer be delivered.
     pub(super) fn deliver_after_probe(&mut self, probe: &Delivery, delivery: u64) -> bool {
         let Delivery { mailbox: at, message: number, worker, .. } = probe;
         let mailbox = self.mailbox(at);
@@ -90,8 +91,8 @@ impl Mail<'_> {
         self.hand_over(at, *number, worker, false).is_some()
     }
 
-    /// Returns whether a message that leaves its worker was on trial. If so, other mailboxes that wait for a trial try
-    /// again.
+    /// Call this when a message leaves its worker. Returns whether the message ran alone on its node, as a test of
+    /// whether it kills nodes. If so, the mailboxes that wait for a node for such a test try again.
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
         let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {
@@ -103,8 +104,8 @@ impl Mail<'_> {
         was_tried
     }
 
-    /// The nodes on which other mailboxes run a trial. If a node with two trials were lost, either message could be the
-    /// cause.
+    /// The nodes on which other mailboxes are testing whether a message kills nodes. This mailbox must not run such a
+    /// test there, because a loss of the node could then be due to either message.
     pub(super) fn tried_elsewhere(&self, at: &Path) -> BTreeSet<NodeName> {
         if self.cluster.mailbox(at).is_none_or(|mailbox| mailbox.queues.risky.is_empty()) {
             return BTreeSet::new();

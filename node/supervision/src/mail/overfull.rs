@@ -1,5 +1,6 @@
-//! Backpressure for the effects of results. A `done` is never refused because a *target*, a mailbox that it writes to,
-//! is full. Instead, the worker's mailbox pauses while the target exceeds twice one of its limits.
+//! Backpressure for workers that send follow-up messages or store state. Their result is never refused because the
+//! *target*, the mailbox that it writes to, is full. Instead, the worker's own mailbox pauses its deliveries while the
+//! target holds more than twice its `max_messages` or `max_bytes`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use pando_protocol::mail::MAX_MAIL_BYTES;
 use super::context::Mail;
 use crate::state::cluster::Cluster;
 
-/// A mailbox that pauses for an overfull target checks it again after this time. The target has a long backlog, so the
-/// delay leaves no worker idle there.
+/// A mailbox pauses while its workers' results have filled a mailbox to over twice its capacity, and checks at this
+/// interval whether there is room again. The full mailbox has a long backlog, so this delay leaves none of its workers
+/// idle.
 pub(super) const CHECK_TARGETS_EVERY: Duration = Duration::from_millis(250);
 
-/// The combined size of a mailbox and one of its targets.
+/// The combined size of a worker's own mailbox and a mailbox that the worker's result writes to.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
     messages: u64,
@@ -31,7 +33,8 @@ impl Size {
         })
     }
 
-    /// Raises this baseline by bytes that must not count as growth.
+    /// Adds `bytes` to a size that was measured before a change, so that a later comparison does not count them as
+    /// growth.
     pub fn plus(self, bytes: u64) -> Self {
         Self { bytes: self.bytes + bytes, ..self }
     }
@@ -63,11 +66,12 @@ impl Excess {
 }
 
 impl Mail<'_> {
-    /// Pauses the mailbox `at` if a result has left `target` overfull. `before` is the size of both before that result.
+    /// Pauses the deliveries of the mailbox `at` if one of its results has left the mailbox `target` above twice its
+    /// capacity. `before` is the combined size of both before that result.
     ///
-    /// If the target is the mailbox itself, or is paused for it, only an operator could end the pause. In that case the
-    /// mailbox pauses only if the result has increased the excess. The same holds for the byte limit of the whole
-    /// cluster.
+    /// If `target` is `at` itself, or is paused until `at` has room, the pause would be a deadlock that only an
+    /// operator could end. In that case `at` pauses only if the result has increased the combined size. The same holds
+    /// for the byte limit of the whole cluster.
     pub(super) fn pause_if_overfull(&mut self, at: &Path, target: Path, before: Size) {
         let mut excess = Excess::of(self.cluster, &target);
         if !excess.any() {
@@ -84,7 +88,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Forgets the targets that are no longer overfull. Returns whether the mailbox must still pause for any target.
+    /// Returns whether the mailbox `at` must stay paused, because a mailbox that its workers write to is still above
+    /// twice its capacity. Those that have room again are removed from `overfull_targets`.
     pub(super) fn waits_for_room(&mut self, at: &Path) -> bool {
         if self.mailbox(at).overfull_targets.is_empty() {
             return false;
@@ -98,7 +103,8 @@ impl Mail<'_> {
     }
 }
 
-/// Whether the mailbox `first` is `last`, or is paused for `last`, directly or through other mailboxes.
+/// Whether the mailbox `first` is `last`, or is paused until `last` has room, directly or through a chain of paused
+/// mailboxes.
 fn waits_for(cluster: &Cluster, first: &Path, last: &Path) -> bool {
     let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
     while let Some(path) = open.pop() {

@@ -17,7 +17,8 @@ pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to
 /// The reason why a child may not send to `to`, or `None` if it may. A child may use the mailboxes in its `sends_to`.
 /// If it has no `user`, it may also use those of its own tree.
 ///
-/// Dead letters store the reason, so a new wording needs a new version of the rules.
+/// Dead letters store the reason in the replicated state. So a new wording needs a new version of the state machine, or
+/// voters of different builds would disagree.
 pub(super) fn why_forbidden(cluster: &Cluster, child: &Path, to: &Path) -> Option<String> {
     let Some(spec) = cluster.process(child).map(|process| &process.spec) else {
         return Some("it is no longer in its tree".into());

@@ -32,7 +32,7 @@ impl Mail<'_> {
         Ok(count)
     }
 
-    /// Begins a sweep that deletes all waiting messages, and returns their number.
+    /// Begins to delete all waiting messages in batches, and returns their number.
     pub fn purge_waiting(&mut self, from: &Path) -> Result<u64, Rejection> {
         let count = any_mailbox(self.cluster, from)?.waiting();
         self.mailbox(from).begin_sweep(Chore::PurgeWaiting);
@@ -77,8 +77,8 @@ impl Mail<'_> {
     }
 }
 
-/// The numbers of the messages with these ids. If one is not eligible, the request is refused. If that message waits or
-/// is in flight, the text of the rejection ends with `otherwise`.
+/// Looks up the numbers of the messages with these ids. Fails if one is unknown or `is_eligible` rejects it. If that
+/// message is waiting or with a worker, the error text ends with `otherwise`.
 pub(super) fn numbers_of(
     at: &Path,
     mailbox: &Mailbox,

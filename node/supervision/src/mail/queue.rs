@@ -58,7 +58,8 @@ impl Mailbox {
         self.put_first(number, message);
     }
 
-    /// Adds a message that has no key, or is already entered in the line of its key.
+    /// Adds a message without updating the order of its key's messages. The message must have no key, or already have
+    /// its place in that order.
     pub(super) fn put_first(&mut self, number: u64, message: Message) {
         self.bytes += message.weight();
         self.queues.insert(number, &message);
@@ -75,13 +76,12 @@ impl Mailbox {
         self.messages.insert(number, message);
     }
 
-    /// Removes a message from the mailbox. The next message of its key then enters a queue.
+    /// Removes a message from the mailbox. The next message with the same key can then be delivered.
     pub(super) fn take(&mut self, number: u64) -> Option<Message> {
         self.take_holding_key(number).inspect(|message| self.leave_key(message))
     }
 
-    /// Removes a message from the mailbox, but leaves it in the line of its key, so the next message of the key still
-    /// waits.
+    /// Removes a message from the mailbox without releasing its key, so later messages with that key still wait.
     pub(super) fn take_holding_key(&mut self, number: u64) -> Option<Message> {
         let message = self.messages.remove(number)?;
         self.queues.remove(number, &message);
@@ -115,8 +115,8 @@ impl Mailbox {
 }
 
 impl Message {
-    /// The queue in which this message must wait. `delay` is the time at which its delay ends. With at least `trial_at`
-    /// node losses, it must run alone on a node.
+    /// The queue in which this message must wait. `delay` is the time at which its retry delay ends. If it is blamed
+    /// for at least `trial_at` node losses, it joins the messages that must run alone on a node.
     pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
         let Some(failure_record) = &self.failure_record else { return State::Fresh };
         match failure_record.suspicion {

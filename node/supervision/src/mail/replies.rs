@@ -8,8 +8,8 @@ use pando_protocol::mail::Payload;
 
 use super::{MAIL_REPLIES_KEPT, Mailbox, StoredReply};
 
-/// The time that a sender gets to fetch its reply from a full mailbox. It usually needs milliseconds, but this also
-/// covers a change of leader.
+/// A full mailbox tries to keep a reply for at least this long, so that the sender can fetch it. That usually takes
+/// milliseconds, but this time also covers a change of leader.
 const TIME_TO_FETCH: Duration = Duration::from_secs(5);
 
 impl Mailbox {
@@ -24,7 +24,8 @@ impl Mailbox {
         let reply = StoredReply { to, reply };
         self.bytes += reply.weight();
         self.replied.insert(number, now);
-        // A redriven message can end twice at the same cluster time. The new reply then replaces the earlier one.
+        // Replies are stored by time and message number. A message that dies, is redriven and ends again at the same
+        // time has two, so the new reply replaces the earlier one.
         if let Some(former) = self.replies.insert((now, number), Arc::new(reply)) {
             self.bytes -= former.weight();
         }
@@ -36,8 +37,11 @@ impl Mailbox {
         }
     }
 
-    /// Whether to keep the replies although the mailbox exceeds `max_bytes`. Follow-up messages and the state of keys
-    /// can keep it above that limit while it delivers, and senders still need time to fetch their replies.
+    /// Whether to keep the replies although the mailbox exceeds `max_bytes`. They stay if even the oldest is recent,
+    /// and together they take at most a quarter of that limit.
+    ///
+    /// Follow-up messages and the state of keys can keep a mailbox above `max_bytes` for long. Without this exception,
+    /// each new reply would then evict the previous one before its sender could fetch it.
     fn spares_replies(&self, now: Duration) -> bool {
         self.replies.get_min().is_some_and(|((at, _), _)| now < *at + TIME_TO_FETCH)
             && self.replies.values().map(|reply| reply.weight()).sum::<u64>() <= self.spec.max_bytes / 4
@@ -55,7 +59,7 @@ impl Mailbox {
 }
 
 impl StoredReply {
-    /// The number of bytes that this reply counts against the byte limits.
+    /// The number of bytes that this reply counts against `max_bytes` and against the byte limit of the cluster.
     pub fn weight(&self) -> u64 {
         let bytes = match &self.reply {
             Ok(reply) => reply.as_ref().map_or(0, Payload::len),

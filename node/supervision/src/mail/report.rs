@@ -26,8 +26,8 @@ use crate::versions::RULES_4;
 
 /// The most dead letters, messages or keys in one answer.
 pub const LETTERS_SHOWN: usize = 1_000;
-/// An answer gets no further row once it has this many bytes. Even with the largest row on top, it stays far below the
-/// size limit of a frame.
+/// A list in an answer to a client ends once it has this many bytes. The last entry may exceed the limit, but even then
+/// the answer is far smaller than the largest network frame.
 const LETTERS_BYTES: usize = 1 << 20;
 /// The estimated bytes that a dead letter, an attempt or a key takes in an answer, apart from its texts.
 const ROW_OVERHEAD: usize = 256;
@@ -159,7 +159,8 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     Some(format!("all that wait are in a delay; the next is due in {next}"))
 }
 
-/// The rows for the workers of a mailbox, including those that have left the tree but that the mailbox still lists.
+/// One status entry for each worker of a mailbox, including workers that were removed from the tree but that the
+/// mailbox still lists.
 fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> {
     let below = cluster.walk(path).into_iter().filter(|path| cluster.process(path).is_some());
     let mut paths: Vec<Path> = below.collect();
@@ -194,8 +195,9 @@ pub struct Page {
 
 /// A page of the dead letters that match `letters`, and the total number of matches.
 ///
-/// Only the first page counts the matches of a filter, because that visits every letter. Later pages give the number of
-/// all dead letters as an upper bound. So a client reads on until it has that many or gets an empty page.
+/// With a filter, the total is exact only on the first page, because counting visits every dead letter. Later pages
+/// give the number of all dead letters as an upper bound. So a client should read until it has the total or gets an
+/// empty page.
 pub fn dead_letters(
     cluster: &Cluster,
     of: &Path,
@@ -256,7 +258,8 @@ pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<V
     Ok(first_rows(rows, page))
 }
 
-/// Takes as many rows as fit into a page. Each input row is paired with the size of its message in bytes.
+/// Takes as many entries of a message list as fit into one page, by count and by bytes. Each entry comes with the size
+/// of its message in bytes.
 fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<MessageRow> {
     let mut bytes = 0;
     let fitting = rows.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(weight, row)| {
@@ -281,7 +284,8 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
         None => Some(scheduled_row(of, number, mailbox.scheduled.messages.get(&number)?, true)),
     });
     found.ok_or_else(|| match mailbox.ids.get(id) {
-        // A purge frees the id at once, so an id without a message belongs to one that is done.
+        // The id is still remembered, but its message is gone and is not a dead letter. So the message is done, because
+        // a purge would have forgotten the id.
         Some(number) if cluster.follows(RULES_4) && !mailbox.dead.contains_key(number) => {
             let why = format!("{FINISHED_MESSAGE} {id:?}: it is done, and its content is no longer kept");
             Rejection::WrongState { path: of.clone(), why }
@@ -323,8 +327,8 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
     }
 }
 
-/// The headers to show for a message. They include its key even if `whole` is not set. The expiry counts from
-/// `enqueued`.
+/// The headers to show for a message. The key, `state` and the expiry time are always added as headers, and the
+/// sender's own headers only if `whole` is set. The expiry time is computed from `enqueued`.
 fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueued: Option<u64>) -> Headers {
     let label = content.label();
     let mut headers = if whole { label.headers.clone() } else { Headers::new() };
@@ -336,7 +340,7 @@ fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueu
     headers
 }
 
-/// Returns the payload as text in the first value. A binary payload is returned as base64 in the second.
+/// Encodes a payload for a report: `(text, None)` if it is text, and `("", Some(base64))` if it is binary.
 fn payload(content: &Content) -> (String, Option<String>) {
     match content.payload.shown() {
         Shown::Text(text) => (text, None),
@@ -344,22 +348,22 @@ fn payload(content: &Content) -> (String, Option<String>) {
     }
 }
 
-/// The progress or reply of a message, for the sender `by` that waits for it. Any other caller gets `Asked::Unknown`,
-/// because message numbers are easy to guess.
+/// The progress or the reply of a message, for the sender `by` that waits for it. If `by` did not send the message, the
+/// answer is `Asked::Unknown`. Message numbers are easy to guess, so anyone could otherwise read the replies of others.
 pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result<Asked, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     if let Some(message) = mailbox.messages.get(number) {
         if message.content.label().asks.as_ref() != Some(by) {
             return Ok(Asked::Unknown);
         }
-        // A returned message does not count as an attempt, because its worker was stopped or moved, or did not start
-        // it.
+        // Leave out the deliveries that a worker gave back. They are not failed attempts, because the worker was
+        // stopped or moved, or did not start the message.
         let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
         let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
         return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX), last });
     }
-    // Take the newest reply, because a dead letter may have been redriven and handled since.
+    // Take the newest reply. A message has several if it became a dead letter, and was then redriven and handled.
     let kept = mailbox.replied.get(&number).and_then(|at| mailbox.replies.get(&(*at, number)));
     Ok(match kept.filter(|kept| kept.to == *by).map(|kept| &kept.reply) {
         Some(Ok(reply)) => Asked::Done { reply: reply.clone() },

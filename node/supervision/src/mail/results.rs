@@ -12,13 +12,16 @@ use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
 use crate::versions::RULES_4;
 
-/// The delay of a message after its first return, and the first pause of a sick worker. It doubles each further time.
+/// The delay of a message after a worker first gives it back, and the first pause of a sick worker. Both double with
+/// each repetition.
 const FIRST_REST: Duration = Duration::from_millis(10);
-/// The upper limit of that doubling delay. A message that is always returned thus costs one delivery per second.
+/// The longest delay of a message that workers give back, and the longest pause of a sick worker. A message that is
+/// always given back thus costs one delivery per second.
 pub(super) const LONGEST_REST: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
-    /// Removes the delivery that a result refers to from its session. Returns `None` if the delivery has already ended.
+    /// Removes the delivery that a worker's result refers to from the node's session, and returns it. Returns `None` if
+    /// that delivery has already ended.
     pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Delivery> {
         let held = self.cluster.session_mut(node, session)?.deliveries.remove(&result.hand)?;
         if !matches!(result.word, Word::Returned | Word::Untouched) {
@@ -52,7 +55,8 @@ impl Mail<'_> {
         });
         match word {
             Word::Done { reply } => self.done(held, reply),
-            // No worker saw the message, so its next delivery is no redelivery.
+            // The node gave the message back before any worker saw it, so its next delivery does not count as a
+            // redelivery.
             Word::Untouched if self.has_rules_4() => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
             Word::DoneWith(effects) => self.done_with(held, node, *effects),
@@ -91,7 +95,8 @@ impl Mail<'_> {
         self.mailbox(at).failure_record(*number, |failure_record| {
             (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None)
         });
-        // The failures of a run that is being replaced must not make its successor sick.
+        // Count the failure towards the worker's sickness, unless the worker is stopping. The failures of an old
+        // version must not make its replacement sick.
         if self.mailbox(at).workers[worker].is_ready() {
             self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
         }
@@ -102,8 +107,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Counts a return by a worker that is not stopping, and gives the message's delay. The delay grows with each
-    /// return. Otherwise the message could be redelivered forever, as fast as the log commits.
+    /// Counts that a worker has given a message back although it is not stopping, and returns how long the message must
+    /// wait. The delay grows each time. Without it, the message could be redelivered forever, as fast as the log
+    /// commits.
     fn rest(&mut self, at: &Path, number: u64) -> Duration {
         let returns = self.mailbox(at).failure_record(number, |failure_record| {
             failure_record.returns = failure_record.returns.saturating_add(1);
@@ -158,7 +164,7 @@ impl Mail<'_> {
     }
 }
 
-/// The delay after this many returns or failures in a row.
+/// The delay after a message was given back, or a sick worker has failed, this many `times` in a row.
 pub(super) fn rest_after(times: u32) -> Duration {
     FIRST_REST.saturating_mul(2u32.saturating_pow(times.saturating_sub(1))).min(LONGEST_REST)
 }

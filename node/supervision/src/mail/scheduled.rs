@@ -1,5 +1,5 @@
-//! Messages that are scheduled for later. They get their number and id and count against the limits at once, but enter
-//! the queue only when they are due.
+//! Messages that are scheduled for later. Such a message gets its number and counts against the mailbox's capacity as
+//! soon as it is sent, but enters the queue only when it is due.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::command::EventKind;
 use crate::state::steps::CHILD;
 use crate::state::text::first_few;
 
-/// The units of a step's work that it costs to move one scheduled message out of its two maps and into the queue.
+/// The cost of enqueuing one scheduled message, in the units that limit the work of one command. The message leaves two
+/// maps and enters the queue.
 const RELEASE: usize = 3;
 
 impl Mail<'_> {
@@ -29,7 +30,8 @@ impl Mail<'_> {
         Ok((!left.is_zero()).then(|| self.wall.saturating_add(left.as_millis() as u64)))
     }
 
-    /// Enqueues the scheduled messages that are due, until the step's work limit is reached.
+    /// Enqueues the scheduled messages that are due. It stops early if the current command has done as much work as it
+    /// may.
     pub fn release_due(&mut self) {
         let (now, wall) = (self.now(), self.wall);
         let timers = self.cluster.timetable.mailboxes.clone();
@@ -87,7 +89,8 @@ impl Mailbox {
         let Some(mut content) = self.unschedule(number) else { return };
         content.at = now;
         if content.expiry().is_some() {
-            // Reports compute the expiry from this field, and the expiry counts from the due time.
+            // A scheduled message expires relative to its due time. Reports compute the expiry from `wall`, so set that
+            // to the due time.
             content.wall = due;
         }
         self.enqueue(number, content);
@@ -100,8 +103,8 @@ impl Mailbox {
         }
     }
 
-    /// Begins a sweep of the scheduled messages, if there are any. Older rules have none, and their voters could not
-    /// read this `Chore`.
+    /// Begins to apply `chore` to all scheduled messages, in batches. It does nothing if there are none. That keeps
+    /// this `Chore` out of clusters with older voters, which have no scheduled messages and could not decode it.
     pub(super) fn sweep_scheduled(&mut self, chore: Chore) {
         if self.scheduled.count() > 0 {
             self.begin_sweep(chore);

@@ -1,4 +1,5 @@
-//! Accepts sent messages. A request is accepted whole or not at all, must fit the limits, and adds each id only once.
+//! Accepts messages into a mailbox. The messages of one request are all accepted or all refused, for example if the
+//! mailbox is full. A message whose id is already known is not added again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
-    /// Validates a message. Rules before version 7 (`is_legacy`) know no reserved headers, and so no key or expiry. The
-    /// error text continues a sentence about the message.
+    /// Validates a message, and takes its key and expiry out of its headers. With `is_legacy`, for versions of the
+    /// state machine before 7, those are ordinary headers and stay. An error is a clause such as "its id is empty".
     pub fn check(mut message: NewMessage, is_legacy: bool) -> Result<Self, String> {
         let (key, expires) = if is_legacy { (None, None) } else { message.take_key_and_expiry()? };
         refuse_bad(&message)?;
@@ -79,7 +80,8 @@ impl Mail<'_> {
         let due = due.filter(|_| accepted > 0);
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
-        // An id that occurs twice in this request has a provisional number from `sort_out`. Shift it to the real one.
+        // For an id that occurs twice in this request, `sort_out` has assumed that the new numbers follow the mailbox's
+        // last one. They really begin at `first`, so shift the number of the duplicate.
         known
             .iter_mut()
             .filter(|one| one.number > mailbox.named)

@@ -1,6 +1,7 @@
 //! A worker is *sick* if it fails or crashes on one message after another. See `docs/failed-messages.md`.
 //!
-//! Its messages are charged as usual. Pauses keep the worker from using up the attempts of all messages.
+//! The messages of a sick worker are charged as usual. But the worker pauses between messages, so that it does not
+//! quickly use up the attempts of all of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
 
-/// Per this interval, the sick workers of a mailbox together get only one message that is on its last attempt.
+/// The sick workers of a mailbox together get at most one message per interval that is on its last attempt. This limits
+/// how many dead letters an outage causes.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
 
 impl Mail<'_> {
@@ -35,7 +37,8 @@ impl Mail<'_> {
             setbacks.pauses = setbacks.pauses.saturating_add(1);
             setbacks.paused_until = Some(now + rest_after(setbacks.pauses));
         }
-        // A worker that is often sick for a moment must not flood the events.
+        // Limit the events about sick workers, because a worker may often be sick for just a moment. A sickness that
+        // has lasted until the pause is at its maximum is always reported.
         let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
         if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
             setbacks.is_announced = true;
@@ -45,15 +48,16 @@ impl Mail<'_> {
         self.mailbox(at).worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
     }
 
-    /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If it was sick, an event may
-    /// report that.
+    /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If the worker was sick, an event
+    /// reports its recovery, unless the sickness was too brief to matter.
     pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
         let (wall, mailbox) = (self.wall, self.mailbox(at));
         let Some(own) = mailbox.worker(worker, |worker| worker.setbacks.take()).filter(|own| own.is_sick) else {
             return;
         };
         mailbox.next_last_attempt = Duration::ZERO;
-        // The first worker that recovers reports the dead letters of the whole outage.
+        // The first worker that recovers reports the dead letters of the whole outage. So find the earliest start of
+        // any worker's failures, and reset the other workers' counts so that they do not report the same dead letters.
         let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
         let mut is_announced = own.is_announced;
         let has_unreported =
@@ -76,7 +80,8 @@ impl Mail<'_> {
         self.report(worker, EventFacts::WorkerWell { mailbox: at.clone(), recovery, dead_letters: dead, since });
     }
 
-    /// Call this before a delivery. If a sick worker gets a message's last attempt, the next such delivery must wait.
+    /// Call this before a delivery. If a sick worker gets a message that is on its last attempt, no sick worker of this
+    /// mailbox gets another such message for `LAST_ATTEMPT_EVERY`.
     pub(super) fn note_last_attempt(&mut self, at: &Path, number: u64, worker: &Path) {
         let (now, mailbox) = (self.now(), self.mailbox(at));
         if mailbox.watched.contains(worker) && mailbox.is_last_attempt(number) {
@@ -84,8 +89,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Lets the sick workers at or below `path` run a message's last attempt at once, because an operator restarts
-    /// `path`.
+    /// Sick workers get only one message per minute that is on its last attempt. This ends that wait for the workers at
+    /// or below `path`, because an operator restarts them.
     pub fn allow_last_attempts(&mut self, path: &Path) {
         let within = entries_within(&self.cluster.mail, path).map(|(at, _)| at.clone());
         for at in within.chain(self.mailbox_with(path)).collect::<Vec<_>>() {
@@ -95,7 +100,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Ends the pauses of sick workers and the quiet tests whose time is over.
+    /// Ends the expired pauses of a mailbox's workers. A worker pauses while it is sick, or after a crash to test
+    /// whether it also crashes without messages.
     pub(super) fn end_pauses(&mut self, at: &Path) {
         let now = self.now();
         let is_over = |until: Option<Duration>| until.is_some_and(|until| until <= now);
@@ -118,8 +124,8 @@ impl Mailbox {
         self.messages.get(number).is_some_and(|message| self.spec.max_attempts.are_spent(message.charged() + 1))
     }
 
-    /// The time at which the first pause of a worker ends, and the time from which a sick worker may get a last attempt
-    /// again.
+    /// The times at which a mailbox must wake up for its paused or sick workers: when the earliest pause ends, and when
+    /// a sick worker may again get a message that is on its last attempt.
     pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
         let own = self.worker_index.pause_ends.get_min().map(|(end, _)| *end).into_iter();
         own.chain(Some(self.next_last_attempt).filter(|at| *at > now && !self.watched.is_empty()))

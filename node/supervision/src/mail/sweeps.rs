@@ -23,7 +23,7 @@ use crate::state::mailbox::{Chore, Sweep};
 use crate::state::text::quantity;
 
 impl Mail<'_> {
-    /// Runs the next batch of the sweeps of a mailbox.
+    /// Handles the next batch of each bulk operation, such as a purge, that is running on this mailbox.
     pub(super) fn sweep(&mut self, at: &Path) {
         let mut left = swept_at_once();
         while left > 0 && !self.is_step_over() {
@@ -50,7 +50,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Ends the sweeps that closing the mailbox began, because it is reopened. The remaining messages stay.
+    /// Cancels the bulk operations that were emptying a closed mailbox, because it is reopened. The remaining messages
+    /// stay.
     pub(super) fn end_closing(&mut self, at: &Path) {
         if self.mailbox(at).closed == Some(Leftover::Purge) {
             self.end_sweep(at, Chore::PurgeWaiting);
@@ -61,14 +62,15 @@ impl Mail<'_> {
         self.end_sweep(at, Chore::PurgeDead);
     }
 
-    /// Ends this sweep early if it is running, and reports what it has done so far.
+    /// Ends the bulk operation `chore` early if it is running, and reports what it has done so far.
     pub(super) fn end_sweep(&mut self, at: &Path, chore: Chore) {
         if let Some(sweep) = self.mailbox(at).sweeps.remove(&chore) {
             self.swept_all(at, chore, sweep.count);
         }
     }
 
-    /// Applies the operation of a sweep to one message. Returns whether the message counts in the sweep's event.
+    /// Applies the bulk operation `chore` to one message. Returns whether the message is counted in the event that
+    /// reports the operation.
     fn swept(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
         match chore {
@@ -99,7 +101,8 @@ impl Mail<'_> {
                 let charged = message.charged();
                 if !mailbox.spec.max_attempts.are_spent(charged) {
                     let until = if let State::Delayed(until) = message.state { Some(until) } else { None };
-                    // In a closed mailbox, another sweep handles all waiting messages.
+                    // Requeue the message only if the mailbox is open. A closed mailbox is already purging its waiting
+                    // messages or making them dead letters.
                     if mailbox.closed.is_none() {
                         self.requeue(at, number, until.filter(|until| *until > now));
                     }
@@ -156,8 +159,8 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Begins a sweep over all current messages. If this sweep is already running, it starts again from the first
-    /// message.
+    /// Begins to apply `chore` to all current messages, in batches. If that is already under way, it starts again from
+    /// the first message.
     pub(super) fn begin_sweep(&mut self, chore: Chore) {
         let upto = self.named;
         let sweep = self.sweeps.entry(chore).or_default();

@@ -1,4 +1,5 @@
-//! The periodic work of a mailbox, which runs at the end of each command that changed it and when its timer fires.
+//! The housekeeping of a mailbox. It runs at the end of each command that changed the mailbox, and when the mailbox's
+//! timer fires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +15,20 @@ use crate::versions::RULES_8;
 
 /// Old ids and replies are dropped in batches at least this far apart, so that their timers cause few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
-/// The most ids that one batch drops. The others stay known until the next batch, which does no harm.
+/// The most ids of finished messages that one cleanup forgets. The others are remembered until the next cleanup, which
+/// does no harm.
 const FORGOTTEN_AT_ONCE: usize = 20_000;
 
 impl Mail<'_> {
-    /// Delivers the messages of every mailbox on the agenda, and sets its timer.
+    /// Delivers the messages of every mailbox that the current command has marked for delivery, and sets the timer of
+    /// each.
     pub fn deliver_changed(&mut self) {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
                 if self.cluster.follows(RULES_8) {
-                    // The last suspect may just have been delivered.
+                    // Check again whether a worker still has to retry the messages of a crash, because the last of them
+                    // may just have left the queue.
                     self.end_search_if_over(&path);
                 }
                 self.flush_deaths(&path);
@@ -35,8 +39,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Updates the cluster's byte totals and its timetable for this mailbox, so that no command has to scan all
-    /// mailboxes.
+    /// Updates the cluster's byte totals and its index of scheduled messages for this mailbox, so that no command has
+    /// to scan all mailboxes.
     fn sum_up(&mut self, path: &Path) {
         let Cluster { head, mail, timetable, .. } = &mut *self.cluster;
         let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else { return };
@@ -49,8 +53,8 @@ impl Mail<'_> {
         timetable.follow(path, mailbox);
     }
 
-    /// Handles the timer of a mailbox. It ends pauses and retry delays, drops old ids and replies, and continues
-    /// sweeps.
+    /// Handles the timer of a mailbox. It ends the pauses of workers and the retry delays of messages, and drops old
+    /// ids and replies. It also continues bulk operations such as a purge.
     pub fn mail_due(&mut self, path: &Path) {
         let now = self.now();
         if !self.cluster.mail.contains_key(path) {
@@ -67,8 +71,8 @@ impl Mail<'_> {
         let forgotten = before - remembered(mailbox);
         self.sweep(path);
         *self.work += CHILD + forgotten;
-        // Messages that failed together are due together, so limit how many one log entry requeues. During a sweep none
-        // are requeued, because nothing is delivered anyway.
+        // Requeue the messages whose retry delay is over. Many can be due at once, so limit their number per log entry.
+        // Requeue none during a bulk operation such as a purge, because nothing is delivered then anyway.
         let most = if self.mailbox(path).sweeps.is_empty() { SWEPT_AT_ONCE } else { 0 };
         for _ in 0..most {
             let first = self.mailbox(path).queues.delayed.get_min().copied();
@@ -95,7 +99,8 @@ impl Mail<'_> {
             }
         }
         if is_over && let Some(mailbox) = self.cluster.mail.remove(path) {
-            // The mailbox may still hold replies, whose bytes are in the total.
+            // Subtract the removed mailbox from the cluster's byte totals. It has no messages, but may still have held
+            // replies and ids.
             self.cluster.head.mail_bytes -= mailbox.summed;
             self.cluster.head.id_bytes -= mailbox.ids_summed;
         }
@@ -103,7 +108,7 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Whether the mailbox can be removed, because it is closed and empty and has no sweep.
+    /// Whether the mailbox can be removed: it is closed and empty, and no bulk operation such as a purge is running.
     pub(super) fn is_over(&self) -> bool {
         self.closed.is_some() && self.is_empty() && self.sweeps.is_empty()
     }
@@ -112,16 +117,18 @@ impl Mailbox {
     /// expire.
     fn due(&self, now: Duration, is_unfinished: bool) -> Option<Duration> {
         let soon = now + NEXT_STEP;
-        // Keep an earlier timer. Otherwise frequent log entries would postpone it again and again, and it would never
-        // fire.
+        // If the timer is already set to an earlier time, keep that time. Otherwise frequent log entries would postpone
+        // the timer again and again, and it would never fire.
         let soon = self.wake.filter(|wake| *wake > now).map_or(soon, |wake| wake.min(soon));
         let sweep = (is_unfinished || !self.sweeps.is_empty()).then_some(soon);
-        // Retries that are already due did not fit into this log entry, so they follow in the next step.
+        // Wake up when the first retry delay ends. If that has passed, this log entry had too much work to requeue the
+        // message, so wake up again soon.
         let retry = self.queues.delayed.get_min().map(|(until, _)| if *until > now { *until } else { soon });
         let id = self.ended_ids.get_min().map(|((at, _), _)| *at + IDS_KNOWN_FOR);
         let reply = self.replies.get_min().map(|((at, _), _)| *at + REPLIES_KEPT_FOR);
         let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
-        // Keep an earlier timer here too, so that later commands do not postpone the cleanup.
+        // If the timer is already set to an earlier time, keep that time, so that frequent commands cannot postpone the
+        // cleanup of old ids and replies forever.
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });

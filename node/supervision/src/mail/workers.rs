@@ -53,8 +53,8 @@ impl Mail<'_> {
         self.mail_changed(&at);
     }
 
-    /// Forgets the failures of a worker that a new version replaces or an operator stops. They say nothing about its
-    /// next run.
+    /// Forgets the failures of a worker that is replaced by a new version or stopped by an operator, so that its next
+    /// run does not count as sick.
     pub fn worker_replaced(&mut self, worker: &Path) {
         if self.is_legacy() {
             return self.legacy_worker_replaced(worker);
@@ -77,7 +77,8 @@ impl Mailbox {
     /// Modifies a worker, and updates the mailbox's indexes of workers. A missing worker is created.
     pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
         let limits = self.worker_limits();
-        // This runs three times for each message, so it must copy the worker only if a clone of the state shares it.
+        // Modify the worker in place. This code runs three times per message, so it copies the worker only if a clone
+        // of the cluster state shares it.
         let worker = Arc::make_mut(match self.workers.get_mut(path) {
             Some(worker) => worker,
             None => self.workers.entry(path.clone()).or_default(),
@@ -148,7 +149,7 @@ impl Mailbox {
     }
 }
 
-/// The properties of a mailbox that decide how many messages its workers get.
+/// The properties of a mailbox that limit how many messages each of its workers may hold.
 #[derive(Clone, Copy)]
 struct WorkerLimits {
     prefetch: u32,
@@ -168,7 +169,8 @@ impl WorkerLimits {
             Some(_) if worker.is_paused() => 0,
             Some(_) if worker.is_sick() => 1,
             Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(worker, run),
-            // This worker does not report starts, so a message counts as started on delivery.
+            // This worker does not report which messages it has started. It gets one at a time, so that a crash can be
+            // blamed on the right message.
             Some(_) => 1,
         }
     }
@@ -177,8 +179,8 @@ impl WorkerLimits {
         run.readiness.prefetch.min(self.prefetch).max(1)
     }
 
-    /// The number of messages that the node may buffer beyond the prefetch. A worker that may be getting sick has no
-    /// buffer.
+    /// The number of messages that the worker's node may buffer beyond the prefetch. It is zero if the worker has
+    /// failed or crashed since its last success.
     fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
         if self.is_trusting && worker.setbacks.is_none() { run.pace.ahead } else { 0 }
     }

@@ -6,8 +6,9 @@
 //!                 └─────── the node returns: the old run continues ─┘          └─ the node returns, and stops its copy
 //! ```
 //!
-//! The copy is recorded with the waiting child, and then with its replacement. Any stop, restart or update discards
-//! that record. The runner stops a copy that its desired state does not list.
+//! The cluster remembers the copy while the child waits for a node, and then until its replacement has started. Any
+//! stop, restart or update makes it forget the copy. When the node returns, it stops a copy that the cluster has
+//! forgotten.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,9 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
     }
 }
 
-/// The copy that may still be running after `run` was lost. That is the copy which `run` was to replace, or else `run`
-/// itself if the loss was only an expired lease (`is_by_lease`).
+/// The process that may still be running on a cut-off node after `run` was lost. If `run` was to replace such a
+/// process, it is that process. Otherwise it is `run` itself, if `run` has `on_disconnect = "continue"` and only its
+/// lease has expired (`is_by_lease`).
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
@@ -58,7 +60,8 @@ pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
 }
 
 impl Transition<'_> {
-    /// Records the copy of a lost child, if the child waits for a node.
+    /// If a lost child waits for a new node, remembers `copy`, its old process that may still be running on a cut-off
+    /// node.
     pub(super) fn remember_copy(&mut self, path: &Path, copy: Option<CutOffCopy>) {
         if let Some(copy) = copy.filter(|_| self.cluster.process(path).is_some())
             && let ProcessPhase::Pending(pending) = &mut self.process(path).phase
@@ -67,8 +70,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Reserves slots on a returning node for the copies that may still run there. The node has not reported them yet,
-    /// and other waiting children must not take their slots.
+    /// Reserves slots on a returning node for the children that count as lost but may still be running there. The node
+    /// has not reported those processes yet, and other waiting children must not take their slots.
     pub(super) fn reserve_for_copies(&mut self, name: &NodeName, id: SessionId) {
         if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
             return;
@@ -91,7 +94,7 @@ impl Transition<'_> {
             return;
         };
         if !may_go_on(&self.cluster, path, name, id) {
-            // The cluster forgets the copy, so its node will stop it.
+            // The old process cannot become the child's run again. Forget it, so that its node stops it.
             self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
             if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
                 pending.cut_off = None;
@@ -129,7 +132,8 @@ impl Transition<'_> {
         self.report(path, Some(name), EventFacts::TakenBack { incarnation: *incarnation });
     }
 
-    /// Records restarts that a node made while it was cut off, also those of a copy that has been replaced since.
+    /// Records the restarts of a child that a node made by itself while it was cut off from the cluster. They count
+    /// even if the cluster has since replaced the child elsewhere.
     pub(super) fn restarted(&mut self, name: &NodeName, id: SessionId, restart: LocalRestart) {
         let LocalRestart { path, incarnation, exit, failure, delay, count, first, last, .. } = restart;
         let Some(spec) = self.cluster.process(&path).map(|process| process.spec.clone()) else { return };
@@ -160,7 +164,8 @@ impl Transition<'_> {
 }
 
 impl Cluster {
-    /// The lost run of a child that would continue if its node returned now.
+    /// The child's old run that counts as lost, but may still be alive on a cut-off node. It would become the current
+    /// run again if that node returned now.
     pub fn copy_of(&self, path: &Path) -> Option<&CutOffCopy> {
         match &self.process(path)?.phase {
             ProcessPhase::Pending(pending) => pending.cut_off.as_deref(),
@@ -170,8 +175,9 @@ impl Cluster {
     }
 }
 
-/// Whether a copy may become the child's current run again. The node already runs the process, so only its labels and
-/// slots matter. A drained node is refused, because the drain has already reported it as empty.
+/// Whether a process that survived on a cut-off node may become the child's current run again. It already runs there,
+/// so of the placement rules only the node's labels and slots are checked. A drained node is refused, because the drain
+/// has already reported it as empty.
 fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> bool {
     let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else { return false };
     let assigned = cluster.run(path).filter(|run| run.node == *name).map_or(0, |run| run.slots);

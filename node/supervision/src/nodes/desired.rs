@@ -1,7 +1,8 @@
-//! Computes the desired state of a node, and the actions with which its runner reaches that state.
+//! Computes the desired state of a node, which lists the runs that it should have. Also computes the starts and stops
+//! with which the node reaches that state.
 //!
-//! Work follows from the state, never from a one-time order. A runner compares the desired state with its processes, so
-//! a new leader, a reconnecting runner and a restarted node need no special handling.
+//! The cluster never sends a one-time order such as "start this". Each node compares the desired state with its
+//! processes, so a new leader, a reconnection and a node restart need no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use crate::state::cluster::Cluster;
 use crate::state::dependency_waits::DependencyStage;
 
-/// The desired state of `node` under `session`, or `None` if the session is over. `index` is the log index of
-/// `cluster`.
+/// The runs that `node` should keep and end under `session`, or `None` if the session is over. `index` is the position
+/// in the Raft log that `cluster` reflects.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
     let standing = cluster.session(node, session)?;
     Some(gather(session, index, standing.assigned.iter().filter_map(|path| assignment(cluster, path))))
@@ -40,7 +41,8 @@ impl Assignment {
     }
 }
 
-/// The desired state of the run at `path`. It is `None` if there is no run, or if the run waits for a dependency.
+/// Whether the node should keep or end the run at `path`. It is `None` if there is no run, or if the run waits for a
+/// dependency.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.awaits_dependency())?);
     let (path, incarnation) = (path.clone(), run.incarnation);
@@ -56,8 +58,8 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     })
 }
 
-/// The spec that the node receives. It adds the values of a spawned child, the policy for local restarts, and the
-/// scheduled time of a job.
+/// The spec that a node receives for a child. It is `spec` plus the parameters of a child that was started on demand,
+/// the restart policy for use while the node is cut off, and the scheduled time of a job.
 fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc<ProcessSpec> {
     let mut spec = cluster.spawned.fill_in(path, spec);
     if spec.on_disconnect == OnDisconnect::Continue {
@@ -69,7 +71,8 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
     spec
 }
 
-/// Collects assignments into the desired state of a session, and keeps their order.
+/// Sorts `assignments` into the runs that a node should keep and those that it should end, without changing their
+/// order.
 pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Item = Assignment>) -> Desired {
     let mut desired = Desired { session, index, run: Vec::new(), end: Vec::new() };
     for assignment in assignments {
@@ -90,11 +93,11 @@ pub enum Local {
     Running,
     /// The process was asked to stop.
     Stopping,
-    /// The run has ended or was cancelled before its start, and the runner is reporting that.
+    /// The run has ended or was cancelled before its start, and the node is reporting that to the cluster.
     Over,
 }
 
-/// An action that brings a runner closer to its desired state.
+/// An action with which a node brings its processes closer to what the cluster wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Start the run after its delay.
@@ -105,8 +108,9 @@ pub enum Action {
     Promise(Ending),
 }
 
-/// The actions that bring the `local` runs to the desired state. Once they are carried out, a second call returns none.
-/// A local run that `desired` does not list has already ended for the cluster, so it is stopped or cancelled.
+/// The starts and stops that make a node's `local` runs match `desired`. Once they are carried out, a second call
+/// returns none. If `desired` does not list a local run, the cluster already counts that run as ended, so it is stopped
+/// or cancelled.
 pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (Path, Local)>) -> Vec<Action> {
     let mut actions = Vec::new();
     for ending in &desired.end {

@@ -1,9 +1,11 @@
-//! Takes all nodes out of a copy of the state, for a backup. No log entry does this, so it is not split into steps.
+//! Removes all nodes from a copy of the state, to prepare a backup. This never runs while the log is applied, so it may
+//! do all its work at once.
 
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Ends all sessions like a shutdown of the whole cluster, which charges no budget and makes no message a suspect.
+    /// Ends all sessions as if the whole cluster had shut down, and forgets the nodes. No restart budget is charged,
+    /// and no message is blamed for a node loss.
     pub fn dismiss_all_nodes(&mut self) {
         let nodes = self.cluster.nodes.clone();
         let sessions: Vec<_> =

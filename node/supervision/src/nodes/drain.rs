@@ -30,7 +30,8 @@ impl Transition<'_> {
         moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
         if !was_drained {
             self.reindex_runs(runs_on(known));
-            // Existing reservations stay, but are now used only if no other node has enough free slots.
+            // Slots that are reserved for children on this node stay reserved, but are now used only if no other node
+            // has room.
             self.node(name).drained = true;
             let text = format!(
                 "{name} is drained: {} to move to other nodes",
@@ -50,8 +51,8 @@ impl Transition<'_> {
         let known = known_node(&self.cluster, name)?;
         if known.drained {
             let runs = runs_on(known);
-            // The placement request of a colocated supervisor may change now, if its children wait or run on different
-            // nodes.
+            // Children that must share a node may be able to choose another one now. If any children wait for a node or
+            // still have to be brought together, refresh the placement index for the runs on this node.
             if !self.cluster.placement.waiting().is_empty() || !self.cluster.placement.apart().is_empty() {
                 self.reindex_runs(runs.clone());
             }
@@ -61,7 +62,8 @@ impl Transition<'_> {
                 self.edit_plan(&path, |plan| *plan = RunPlan::default());
             }
             self.node(name).drained = false;
-            // Pools may have started spare workers for the cancelled moves, and no longer need them.
+            // Pools may have started extra workers to cover the moves that are now cancelled. Let them check whether
+            // they still need those.
             self.agenda.add_each(FollowUp::OfferTurn, self.cluster.index.turns.spares().iter().cloned());
             self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
@@ -111,7 +113,8 @@ impl Transition<'_> {
         for session in sessions {
             self.end_session(name, session, "an operator says that its machine is gone");
         }
-        // No run may outlive its node, so the remaining steps cannot wait.
+        // Ending a large session is normally spread over several commands. Finish it now, because the node is about to
+        // be forgotten, and no run may refer to it then.
         while let Some(teardown) = self.cluster.teardowns.iter().find(|teardown| teardown.node == *name) {
             self.continue_teardown(teardown.clone());
         }
@@ -121,8 +124,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether a child that should run has left this node and is not ready again. A child does not count if it was lost
-/// with the node, or if it waits for labels or slots that the node could not offer either.
+/// Whether a drain must still wait for this child, because it has left the node and is not ready again. A child does
+/// not count if it was lost with the node, or if it waits for labels or slots that this node could not offer either.
 fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> bool {
     let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else { return false };
     let could_run_there = || {
@@ -139,14 +142,15 @@ fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> b
     if !is_missing || process.spec.job.is_some() || !is_to_start(cluster, path) {
         return false;
     }
-    // The last history entry may not be the latest run, because a crash that messages were suspected of can be charged
-    // late.
+    // Find the latest run by its incarnation number. It may not be the last history entry, because an earlier crash of
+    // a worker can get another entry when it is charged late.
     let endings = member.history.iter().filter_map(|entry| entry.cause.innermost());
     let last = endings.max_by_key(|ending| ending.incarnation);
     last.is_some_and(|last| last.node.as_ref() == Some(name) && last.class != CauseClass::NodeLost)
 }
 
-/// Whether a child runs or will start without an operator, possibly only with its group or a restarting supervisor.
+/// Whether a child runs, or will start without an operator's help. That includes a child that waits for its group or
+/// its supervisor to restart.
 fn is_to_start(cluster: &Cluster, path: &Path) -> bool {
     let root = cluster.supervisor(&Path::root(&path.tree()));
     is_to_run(cluster, path) && root.is_some_and(|root| !matches!(root.phase, SupervisorPhase::Failed(_)))

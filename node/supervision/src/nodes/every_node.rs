@@ -1,5 +1,4 @@
-//! Implements `count = "every_node"`, a template with one child for each suitable node. Each child is named after its
-//! node.
+//! Implements `count = "every_node"`, which runs one child on each suitable node. Each child is named after its node.
 
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::{ChildSpec, Work};
@@ -30,7 +29,8 @@ impl Transition<'_> {
         let nodes = self.cluster.nodes.clone();
         for id in Vec::from_iter(self.cluster.spawned_below(at).cloned()) {
             let (path, node) = (at.child(&id), id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)));
-            // A node that shuts down stops its runs in order, and a run on a silent node may come back.
+            // Keep a child that still has a run on a node without a current session. If the node is shutting down, it
+            // stops its runs in order itself. If it is silent, the run may come back.
             let is_up_to_its_node =
                 node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
             // A child that an operator has stopped stays in the tree, so that it does not start again when its node

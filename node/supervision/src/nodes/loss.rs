@@ -1,6 +1,7 @@
 //! Ends a session when its node is lost, its lease runs out, or its runner reports that it has left.
 //!
-//! If a session has more runs than one step can handle, it is marked as `silent` until later steps have ended them all.
+//! One command ends only a limited number of runs. A session with more is marked as `silent`, and stays until later
+//! commands have ended them all.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +39,7 @@ impl Transition<'_> {
     /// Ends a session under which no process runs any more. Its children start elsewhere.
     pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
         let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
-        // The loss of a silent session has been counted already.
+        // If the session is already `silent`, its loss was counted when its lease expired, so do not count it again.
         let was_silent = ended.silent;
         if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
@@ -59,7 +60,8 @@ impl Transition<'_> {
     /// `stop_after`, which become unreachable.
     fn lease_expired(&mut self, name: &NodeName, id: SessionId, silent_for: Duration) {
         let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
-        // A runner starts no run that survives a disconnect until its first observation is applied.
+        // The cluster has applied no report from this session yet. Until then, a node starts no run that could survive
+        // a disconnect, so the whole session can end.
         if session.observed == 0 {
             return self.end_session(name, id, LEASE_EXPIRED);
         }
@@ -85,8 +87,8 @@ impl Transition<'_> {
     pub(super) fn left(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
-        // A runner that has used its session announces the shutdown first. So if this is its first report, the session
-        // was unused.
+        // A node that has used its session reports its shutdown before it reports that it has left. So if this is the
+        // session's first report, the node never used the session.
         let text = if session.observed == 1 {
             self.begin_teardown(name, id, TeardownKind::NeverBegan);
             format!("{name} did not begin session {id}, which was granted too late")
@@ -111,7 +113,7 @@ impl Transition<'_> {
         self.continue_teardown(SessionTeardown { node: name.clone(), session: id, kind, after: None });
     }
 
-    /// Takes one step of the teardown of a session that ends or shuts down.
+    /// Ends or stops the next batch of runs of a session that is over or shutting down.
     pub fn continue_teardown(&mut self, teardown: SessionTeardown) {
         let SessionTeardown { node: name, session: id, kind, after } = &teardown;
         let how = match kind {
@@ -121,8 +123,8 @@ impl Transition<'_> {
             TeardownKind::Stopped | TeardownKind::NeverBegan => None,
         };
         let runs = self.next_runs(&teardown);
-        // Only the first step collects evidence against children, because later steps no longer see all runs of the
-        // session.
+        // Note which children may have caused the loss of the node. Do that only for the first batch of runs, because
+        // later batches no longer see all runs of the session.
         let mut evidence = match how.filter(|_| after.is_none()) {
             Some(how) => self.weigh_loss(name, *id, &runs, how == LEASE_EXPIRED || how.ends_with(OBITUARY)),
             None => BTreeMap::new(),
@@ -162,7 +164,8 @@ impl Transition<'_> {
             }
         }
         if after.is_some() {
-            // The node may be back already, since this is a later step.
+            // This is not the first batch of the session's runs, so the node may already be back. If so, reserve slots
+            // there for its children whose restart is delayed.
             self.reserve_for_delayed(name, ended.into_iter());
         }
     }
@@ -181,14 +184,15 @@ impl Transition<'_> {
     }
 }
 
-/// Whether a session is over, and only waits for the steps that end its runs.
+/// Whether a session is over, and still exists only because its runs are being ended in batches.
 pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
     let goes_on = |kind: &TeardownKind| matches!(kind, TeardownKind::ShuttingDown | TeardownKind::LeaseExpired);
     cluster.teardowns.iter().any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
 }
 
-/// Whether a run still counts as running after its lease has ended. With `on_disconnect = "continue"`, only a temporary
-/// child that is not stopping does, because nothing would replace it.
+/// Whether a run still counts as running after its node's lease has ended, and so is not replaced yet. With
+/// `on_disconnect = "continue"`, that holds only for a temporary child that is not stopping, because it would get no
+/// replacement anyway.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
     let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
     cluster.run(path).is_some_and(|run| {

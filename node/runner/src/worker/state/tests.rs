@@ -136,7 +136,8 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
     };
     let untouched = |number| Settlement { hand: number, word: Word::Untouched };
     assert_eq!(back(&mut scene), [untouched(3)]);
-    // A message that fits into the worker's prefetch stays, whether or not the worker reads it.
+    // Finishing message 1 makes room for message 4 in the prefetch. So 4 stays although it is not written yet, and only
+    // 5 goes back to the mailbox.
     scene.of("done", 1);
     assert_eq!(back(&mut scene), [untouched(5)]);
     assert_eq!(scene.lines(), ["m4"]);
@@ -573,7 +574,7 @@ fn the_last_refused_line_is_evidence() {
     assert!(refused.starts_with("the node refused the line `I am\u{fffd} ready`: "), "{refused}");
 }
 
-/// A worker in a pool with ten deliveries. `more` holds further fields of its first line.
+/// A ready worker in a pool, with ten messages queued for it. `more` is added to the JSON fields of its `ready` line.
 fn in_pool(more: &str) -> Scene {
     let mut scene = silent();
     scene.state.change(WorkerLimits { is_in_pool: true, ..LIMITS });
@@ -582,7 +583,8 @@ fn in_pool(more: &str) -> Scene {
     scene
 }
 
-/// Waits for the next deadline. Returns the prefetch that is reported then, and how many messages go back.
+/// Advances the clock to the worker's next timeout. Returns the new prefetch that the node then reports, if any, and
+/// the number of messages that go back to the mailbox.
 fn at_deadline(scene: &mut Scene) -> (Option<u32>, usize) {
     scene.now = scene.state.deadline().unwrap();
     let mut outputs = Outputs::default();

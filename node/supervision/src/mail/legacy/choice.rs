@@ -9,7 +9,8 @@ use crate::mail::choice::{Choice, Company, another, has_enough, is_stuck};
 use crate::mail::{FailureRecord, Mailbox, Message, Queues, State, Worker};
 use crate::probes::count_visit;
 
-/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox runs a trial.
+/// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
+/// whether one of its messages kills nodes.
 pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
     let mut closed = Closed { nodes: mailbox.risky.values().collect(), worker: None };
     match trial(mailbox, &closed, elsewhere, now) {
@@ -28,11 +29,12 @@ pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>,
     probe_failing(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
 }
 
-/// Chooses a message for a worker that is sick from reported failures, once its pause is over.
+/// Chooses a message for a worker that is sick because it reported failure after failure. Such a worker pauses between
+/// messages, and gets none until the pause is over.
 fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     mailbox.failing.iter().find_map(|path| {
         let worker = &mailbox.workers[path];
-        // A worker with an undecided crash gets only an untried message here.
+        // If the worker has also crashed since its last success, give it a message only if an untried one is waiting.
         let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
         let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
         let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
@@ -42,9 +44,9 @@ fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
 
 /// The nodes and the worker that get no messages for now.
 struct Closed<'m> {
-    /// The nodes that run a trial, or must become empty for one.
+    /// The nodes on which a message that may kill nodes runs alone, or will once the node holds no other.
     nodes: BTreeSet<&'m NodeName>,
-    /// A worker that must become empty before it gets a suspect.
+    /// A worker that must finish its messages, so that it can then retry alone a message that may have caused a crash.
     worker: Option<Path>,
 }
 
@@ -54,8 +56,8 @@ impl Closed<'_> {
     }
 }
 
-/// The workers that can take one more message, ordered by the number of messages that they hold. A sick worker is
-/// included only if no untried message waits and no worker is healthy. Then any message may show that it has recovered.
+/// The workers that can take one more message, those with the fewest first. A sick worker is included only if no
+/// untried message waits and no worker is healthy, because only a retry can then show that it has recovered.
 fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let is_last_resort = mailbox.queues.fresh.is_empty() && mailbox.well == 0;
     let is_able = move |path: &&Path| {
@@ -69,9 +71,9 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
 
 /// The workers that may get a message that has failed or is suspected of a crash.
 ///
-/// A worker that has crashed since its last success is left out while another worker is healthy, because a further
-/// crash would not show whether the worker or the message is at fault. Such a message also never goes into a node's
-/// buffer, so the worker may have started each one that it holds.
+/// A worker that has crashed since its last success is left out while another worker is healthy. A further crash would
+/// not show whether the worker or the message is at fault. A worker that holds its whole prefetch is left out too,
+/// because its node would only buffer the message.
 fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let no_other = mailbox.well == 0;
     let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));
@@ -82,13 +84,13 @@ fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Durat
 /// The next step for a message that is suspected of node losses.
 enum Trial<'m> {
     Now(Choice),
-    /// This node gets no messages until it is empty. Then the trial can run there.
+    /// This node gets no new messages until it holds none. The suspected message can then run there alone.
     OnceEmpty(&'m NodeName),
 }
 
-/// Chooses a node for the trial of a message that is suspected of node losses. The node must hold no other message of
-/// this mailbox. While other messages wait, only one trial runs at a time, so that the other nodes can handle them.
-/// Otherwise each node may run one.
+/// Chooses a node on which a message that may have killed nodes can run alone, without other messages of this mailbox.
+/// While other messages wait, only one such test runs at a time, so that the other nodes can handle them. Otherwise
+/// each node may run one.
 fn trial<'m>(
     mailbox: &'m Mailbox,
     closed: &Closed<'_>,
@@ -136,7 +138,8 @@ fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     Some(Choice::one(number, worker, Company::Any))
 }
 
-/// Chooses an idle worker for the first suspect. If none is idle, returns the worker that must become empty instead.
+/// Chooses an idle worker to retry alone the oldest message that may have caused a crash. If no worker is idle, the
+/// second value names the worker that must finish its messages first.
 fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choice>, Option<Path>) {
     let Some(number) = mailbox.queues.suspects.first() else { return (None, None) };
     let mut candidates = able_for_accused(mailbox, closed, now);
@@ -154,7 +157,8 @@ fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choic
 fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice> {
     let first = able(mailbox, closed, now).next()?;
     let fresh = mailbox.queues.fresh.first();
-    // If the worker has crashed since its last success, an untried message shows better whether the worker is at fault.
+    // A worker that has crashed since its last success gets untried messages before retries. They show better whether
+    // the worker itself is at fault.
     let in_doubt = mailbox.streaks.contains(first);
     let is_next = |again: &u64| fresh.is_none_or(|fresh| *again < fresh && !in_doubt);
     if let Some(number) = mailbox.queues.again.first().filter(is_next) {
@@ -170,8 +174,8 @@ fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice
 }
 
 impl Mailbox {
-    /// The queue for a message that no worker holds. `after` is the end of its retry delay. A message with at least
-    /// `trial_at` node losses is tried alone on a node.
+    /// The queue for a message that no worker holds. `after` is the end of its retry delay. A message that was held by
+    /// at least `trial_at` lost nodes must run alone on a node.
     pub(in crate::mail) fn legacy_place_of(
         &self,
         number: u64,
@@ -192,8 +196,8 @@ impl Mailbox {
         }
     }
 
-    /// The number of attempts that count towards a message's `max_attempts`. Undecided crashes count too, except those
-    /// of a worker that is currently sick.
+    /// The number of attempts that count towards a message's `max_attempts`. Crashes whose blame is not decided yet
+    /// count too, unless the worker that crashed is now sick.
     pub(super) fn counted(&self, number: u64, failure_record: &FailureRecord) -> u32 {
         if failure_record.undecided == 0 {
             return failure_record.charged;
@@ -202,8 +206,8 @@ impl Mailbox {
         failure_record.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
     }
 
-    /// The workers that have crashed on a message since their last success, each with the number of its undecided
-    /// crashes.
+    /// The workers that have crashed on this message since their last success. Each comes with the number of those
+    /// crashes whose blame is not decided yet.
     pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
         let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
         workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))

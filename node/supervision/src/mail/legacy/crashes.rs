@@ -35,7 +35,7 @@ use crate::mail::{
 use crate::state::agenda::{DeferredCharge, FollowUp};
 use crate::state::cluster::{Run, StopReason};
 
-/// The result of running a suspect alone.
+/// The result of retrying a message alone, after a worker crashed on it and others at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
     /// The worker survived the message.
@@ -94,8 +94,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Handles a run that ended while it worked on one message. Returns the text for its history, unless the worker is
-    /// blamed.
+    /// Handles a worker that ended while it worked on one message, and requeues the message. Returns the text for the
+    /// worker's history that says what is charged, or `None` if the worker itself is blamed.
     fn blame(&mut self, at: &Path, number: u64, held: &Delivery, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
         let worker = &held.worker;
         self.absolve(at, number, Finding::Guilty);
@@ -156,7 +156,7 @@ impl Mail<'_> {
         let Strike { message: number, life, crashes: _ } = strike;
         let mailbox = self.mailbox(at);
         if mailbox.closed.is_some() {
-            // The sweep of the closed mailbox handles this message.
+            // Do not retry the message. Closing the mailbox already purges its messages or makes them dead letters.
             return false;
         }
         let waits = |message: &Message| message.life() == life && message.state == State::Undecided;
@@ -168,8 +168,8 @@ impl Mail<'_> {
             && mailbox.revive_innocent(number)
     }
 
-    /// Handles a run that ended while it worked on several messages. Each of them becomes a suspect, and is retried
-    /// alone.
+    /// Handles a worker that ended while it worked on several messages. Each of them is retried alone, to find the one
+    /// that caused the crash.
     fn accuse_several(
         &mut self,
         at: &Path,
@@ -200,8 +200,8 @@ impl Mail<'_> {
         format!("nobody yet: it worked on {count} messages of {at}, and each is handed out alone to see which did it")
     }
 
-    /// Records the finding for a suspect. After the last suspect of a crash, the worker's budget is charged if all were
-    /// innocent.
+    /// Records whether a message crashed a worker when it was retried alone, after a crash on several messages. If it
+    /// was the last of those and all were harmless, the worker's restart budget is charged for the original crash.
     pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
         let mailbox = self.mailbox(at);
         let name = mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.accusation);
@@ -233,8 +233,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Ends the streak of a worker that has succeeded, and charges its crashes to the messages. If the worker was sick,
-    /// the messages were probably not at fault and are not charged. Either way, their next crash is charged at once.
+    /// Handles a worker's success after earlier crashes. The success shows that the worker is healthy, so those crashes
+    /// are charged to their messages. If the worker was sick, the messages were probably not at fault and are not
+    /// charged. In both cases, a further crash on one of these messages is charged to it at once.
     pub(super) fn worker_is_well(&mut self, at: &Path, worker: &Path) {
         let (streak, was_sick) = self.end_streak(at, worker);
         for strike in streak {
@@ -258,8 +259,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Removes the strikes for this message from all workers that are not sick, and returns them as charges to the
-    /// message. The message has crashed a healthy worker, so it is blamed for these crashes too.
+    /// Removes the undecided crashes on this message from all workers that are not sick, and returns them as charges to
+    /// the message. The message is known to have crashed a healthy worker, so it is blamed for these crashes too.
     fn take_strikes(&mut self, at: &Path, number: u64, life: u32) -> Vec<(Path, u32, Payer)> {
         let mailbox = self.mailbox(at);
         let others = mailbox.crashes_on(number, life).filter(|(_, worker, _)| !worker.sick);
@@ -270,8 +271,8 @@ impl Mail<'_> {
         others
     }
 
-    /// Drops the failures and strikes of a worker that is replaced or removed. Their cause stays unknown, so nothing is
-    /// charged.
+    /// Forgets the failures and undecided crashes of a worker that is replaced or removed. Their cause stays unknown,
+    /// so nothing is charged.
     pub(in crate::mail) fn legacy_worker_replaced(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.mail_changed(&at);
@@ -299,17 +300,18 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(at);
         match mailbox.messages.get(number).map(|message| message.state) {
-            // A message in flight is checked when its worker returns it.
+            // A worker holds the message. Its attempts are checked against `max_attempts` if it comes back to the
+            // queue.
             None | Some(State::Held(_)) => {}
-            // The sweep of the closed mailbox handles this message.
+            // Do not requeue the message. Closing the mailbox already purges its messages or makes them dead letters.
             Some(_) if mailbox.closed.is_some() => {}
             Some(State::Delayed(until)) => self.put_back_until(at, number, Some(until)),
             Some(_) => self.put_back(at, number, false),
         }
     }
 
-    /// Records the charge for a worker's crashes on a message in the failure record, the counters and the worker's
-    /// history.
+    /// Records who is charged for a worker's crashes on a message. This updates the message's attempts, the mailbox's
+    /// counters and the worker's history.
     fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
         let mailbox = self.mailbox(at);
         mailbox.failure_record(number, |failure_record| failure_record.decide(worker, crashes, payer));
@@ -328,7 +330,8 @@ impl Mail<'_> {
         }));
     }
 
-    /// Decides the charge for each undecided crash on a message that is about to leave the queue.
+    /// Decides who is charged for the earlier crashes on a message that is about to leave the mailbox's queue.
+    /// `handled_by` is the worker that has handled the message, if any.
     pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
         let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
@@ -347,9 +350,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Charges the undecided crashes of messages that have used up their attempts, once no further evidence can arrive.
-    /// That is so if no untried message waits, and each worker that crashed on them is idle or sick. The strikes stay,
-    /// so a worker that keeps crashing still becomes sick.
+    /// Charges messages for their undecided crashes if those use up their attempts, and nothing more can show that the
+    /// worker was at fault. That is so if no untried message waits, and each worker that crashed on them is idle or
+    /// sick. The crashes still count towards making the worker sick.
     pub(in crate::mail) fn judge(&mut self, at: &Path) {
         let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
         let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
@@ -385,8 +388,9 @@ impl Mailbox {
         is_back
     }
 
-    /// Rebuilds the list of free workers if the first streak has begun or the last one has ended. Nodes buffer messages
-    /// only while no worker has a streak.
+    /// Rebuilds the list of workers that can take a message, if their limits have changed. Nodes buffer extra messages
+    /// only while no worker has crashed since its last success. `was_trusting` says whether that held before the
+    /// change.
     pub(in crate::mail) fn recount_if_changed(&mut self, was_trusting: bool) {
         if self.streaks.is_empty() != was_trusting {
             self.recount_free();
@@ -395,8 +399,8 @@ impl Mailbox {
 }
 
 impl FailureRecord {
-    /// Sets the payer of this message's undecided crashes on `worker`. They count even if their attempts are no longer
-    /// stored.
+    /// Records who is charged for this message's undecided `crashes` on `worker`. The counts change by the full number,
+    /// even if the records of some of those attempts have been dropped.
     fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
         self.undecided -= crashes;
         self.charged += if payer == Payer::Message { crashes } else { 0 };
@@ -416,7 +420,8 @@ impl Worker {
         }
     }
 
-    /// Marks this worker's crashes on a message as decided. The strike stays, and still counts towards `suspect_after`.
+    /// Notes that the blame for this worker's crashes on a message is decided. The message stays in the worker's list,
+    /// so it still counts towards making the worker sick (`suspect_after`).
     fn is_decided(&mut self, message: u64, life: u32) {
         let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
         self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);

@@ -1,5 +1,5 @@
-//! Before version 7: handles the result `failed`. The message is charged, but a sick worker never uses up its last
-//! attempt.
+//! Handles a worker's result `failed`, before version 7 of the state machine. The message is charged an attempt, unless
+//! the worker is sick and it is the message's last attempt.
 //!
 //! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
 //! between them, until one succeeds.
@@ -26,15 +26,15 @@ impl Mail<'_> {
         let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
         if is_sick {
-            // The node has survived the message, so it needs no more trials. Those would go first and block all other
-            // messages.
+            // The node has survived the message, so reset its count of node losses. Otherwise it would again be run
+            // alone on a node, ahead of all other messages, and would block them.
             mailbox.failure_record(number, |failure_record| failure_record.node_losses = 0);
         }
         let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
         self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
         if is_free {
-            // Move the message to the queue of retries, so that other messages get their turn.
+            // Mark the message as tried, so that it waits among the retries and does not block untried messages.
             self.mailbox(at).failure_record(number, |failure_record| failure_record.accused = true);
         } else {
             self.charge_message(at, number);
@@ -89,7 +89,8 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// The next message for a failing worker. The choice varies, so that bad messages cannot hide a recovery.
+    /// The next message for a sick worker. It alternates between the oldest and the newest untried message, and
+    /// otherwise cycles through the retries. So a few bad messages cannot make a recovered worker look sick.
     pub(super) fn next_to_try(&self, failures: &Failures) -> Option<u64> {
         let (fresh, again) = (&self.queues.fresh, &self.queues.again);
         let untried = if failures.pauses.is_multiple_of(2) { fresh.first() } else { fresh.last() };

@@ -1,8 +1,8 @@
 //! Before version 7: handles the loss of a node whose workers hold messages.
 //!
 //! The log does not say which messages a worker had started, so the loss counts for every message that the worker may
-//! have reached. Before a message can reach `max_node_losses`, it is tried alone on a node. If that node is lost too,
-//! the message becomes a dead letter.
+//! have reached. When one more loss would bring a message to `max_node_losses`, it runs alone on a node. If that node
+//! is lost too, the message becomes a dead letter.
 
 use std::collections::BTreeMap;
 
