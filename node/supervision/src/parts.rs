@@ -1,8 +1,8 @@
 //! Splits the state into parts, so that a snapshot is written and read piece by piece, never as one buffer.
 //!
-//! No part may be larger than a section of a snapshot ([`pando_protocol::codec::SECTION_LIMIT`]). Otherwise no snapshot
-//! could be written, and the log could never be compacted. So each collection that can have thousands of items is
-//! stored as one part per item.
+//! A part is one record of a snapshot, and must not exceed [`pando_protocol::codec::SECTION_LIMIT`]. Otherwise no
+//! snapshot could be written, and the log could never be compacted. So each collection that can have thousands of items
+//! is stored as one part per item.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,16 +27,18 @@ use crate::state::schedules::{Schedule, ScheduleId};
 use crate::state::sharing::{share, share_with};
 use crate::state::spec_history::KeptSpec;
 
-/// A piece of the state. Variants are only ever appended.
+/// One record of a snapshot, which holds a small piece of the state. New variants must be added at the end, so that old
+/// snapshots stay readable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// Counters and clocks: the first part.
     Head(Head),
     /// The spec of a tree, as it was applied.
     Tree(TreeName, Arc<TreeSpec>),
-    /// A supervisor or child. Its history and its crashes follow as separate parts.
+    /// A supervisor or child. The snapshot stores its history and its crashes in separate records after this one.
     Member(Path, Arc<Member>),
-    /// A node. The runs, reservations and deliveries of its sessions follow as separate parts.
+    /// A node. The snapshot stores the runs, reservations and deliveries of its sessions in separate records after this
+    /// one.
     Node(NodeName, Arc<Node>),
     /// A child or group that waits for a node, with its position in the placement queue.
     Pending(u64, Path),
@@ -46,13 +48,14 @@ pub enum Part {
     Event(Arc<Event>),
     /// The record of a client, with the recent replies to its requests.
     Client(ClientId, Arc<ClientRecord>),
-    /// A mailbox. Its messages, workers and other collections follow as separate parts.
+    /// A mailbox. The snapshot stores its messages, workers and other collections in separate records after this one.
     Mailbox(Path, Box<Mailbox>),
     /// A message of a mailbox.
     Message(Path, u64, Message),
     /// A dead letter of a mailbox.
     DeadLetter(Path, u64, Arc<DeadLetter>),
-    /// The id of a message that is done or purged, with the time at which it ended and its number.
+    /// The sender's id of a done or purged message, kept to detect duplicates. The pair holds the time at which the
+    /// message ended and its number in the mailbox.
     EndedId(Path, (Duration, u64), Arc<str>),
     /// The stored reply to a message, with the time at which the message ended and its number.
     Reply(Path, (Duration, u64), Arc<StoredReply>),
@@ -66,35 +69,39 @@ pub enum Part {
     Reserved(NodeName, SessionId, Path),
     /// A delivery to a worker in a session, with the number of the delivery.
     Hand(NodeName, SessionId, u64, Delivery),
-    /// A worker of a mailbox. The list of its messages is left out, because it follows from the deliveries of its
-    /// session.
+    /// A worker of a mailbox. The snapshot omits the list of messages that the worker holds, because loading rebuilds
+    /// that list from the stored deliveries.
     Worker(Path, Path, Arc<Worker>),
-    /// Before version 7 of the rules: an undecided crash on several messages of a mailbox.
+    /// A worker's crash while it handled several messages, of which none is known to be the cause yet. Only rules
+    /// before version 7 use this.
     Accusation(Path, u64, Arc<Accusation>),
-    /// A message that is suspected of node losses and is on trial, with the node that runs it.
+    /// A message that is suspected of taking nodes down and is being tested alone on a node, with that node's name.
     Risky(Path, u64, NodeName),
     /// A colocated supervisor whose children are not yet on one node.
     Apart(Path),
     /// The time at which the paused placement queue resumes.
     QueueResumes(Duration),
-    /// A session teardown that takes several steps and is not finished. Since version 4 of the rules.
+    /// The progress of handling the runs of a session that ends or shuts down, if that takes several log entries. Since
+    /// version 4 of the rules.
     SessionTeardown(SessionTeardown),
-    /// The large groups that are in their placement retry delay. Since version 4 of the rules.
+    /// The large groups that have just failed to find free slots, and wait before they try again. Since version 4 of
+    /// the rules.
     PlacementRetry(PlacementRetry),
     /// A token. Since version 5 of the rules.
     Token(TokenHash, Arc<TokenRow>),
-    /// A spec in the history of a tree. The oldest comes first. This and the next four exist since version 5 of the
-    /// rules.
+    /// An entry in the spec history of a tree. The oldest comes first. This variant and the next four exist since
+    /// version 5 of the rules.
     KeptSpec(KeptSpec),
     /// A rolling update.
     Rollout(Path, Rollout),
     /// The progress of one process in a rolling update.
     Replacement(Path, Replacement),
-    /// The dependency wait of one dependency.
+    /// The path of a dependency, and the state that controls when the children that wait for it may start.
     DependencyWait(Path, DependencyWait),
-    /// A child in a dependency wait: the child, the end of its delay, and the dependency.
+    /// A child that waits for a dependency: the child's path, the end of its backoff, and the dependency's path.
     Dependent(Path, Duration, Path),
-    /// An unfinished restore. All parts after this one belong to its backup. Since version 5 of the rules.
+    /// The progress of an unfinished restore. All later records of the snapshot hold the backup that is being restored.
+    /// Since version 5 of the rules.
     Restore(RestoreProgress),
     /// A scheduled message of a mailbox, with its number and its due time. Since version 5 of the rules.
     Scheduled(Path, u64, u64, Content),
@@ -108,8 +115,8 @@ pub enum Part {
     KeyState(Path, Arc<str>, Payload),
 }
 
-/// Splits the state into parts, in the order that [`from_parts`] expects. The iterator holds a cheap clone of the
-/// state.
+/// Splits the state into the records of a snapshot, in the order that [`from_parts`] expects. The iterator holds a
+/// cheap clone of the state.
 pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let staged = |restore: &UnfinishedRestore| {
         std::iter::once(Part::Restore(restore.progress)).chain(own_parts(&restore.staged))
@@ -172,7 +179,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(placement.retry().cloned().map(Part::PlacementRetry))
 }
 
-/// Rebuilds the state from its parts. The error says which part is missing or does not fit.
+/// Rebuilds the state from the records of a snapshot. The error says which record is missing or out of place.
 pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, String> {
     let mut parts = parts.into_iter().peekable();
     let own = std::iter::from_fn(|| parts.next_if(|part| !matches!(part, Part::Restore(_))));
@@ -183,7 +190,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
     Ok(cluster)
 }
 
-/// Begins an incomplete state from its first parts. The first one must be the head.
+/// Begins to rebuild a state from the first records of a snapshot or backup. The very first must be `Part::Head`.
 pub(crate) fn begun_with(mut parts: impl Iterator<Item = Part>) -> Result<Cluster, String> {
     let mut cluster = Cluster::default();
     match parts.next() {
@@ -246,9 +253,10 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             }
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
-                // Replies are ordered by time, so the newest one wins.
+                // Replies are loaded in order of time, so if a message has several, `replied` ends up with the newest.
                 mailbox.replied.insert(number, at);
-                // The restore of one tree can shift the replies of two lives of a message to the same time.
+                // A redriven message can have two replies, and restoring a tree from a backup can give both the same
+                // time. The second then replaces the first, so subtract the size of the first.
                 if let Some(former) = mailbox.replies.insert((at, number), reply) {
                     mailbox.bytes = mailbox.bytes.saturating_sub(former.weight());
                 }
@@ -283,7 +291,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
     Ok(cluster)
 }
 
-/// Completes a state whose parts are all loaded, by deriving the indexes and other fields that no part stores.
+/// Finishes loading a snapshot or backup, by computing the indexes and other fields that are not stored in it.
 pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
     for (name, mut tree) in std::mem::take(&mut cluster.trees) {
         share(Arc::make_mut(&mut tree), &cluster);
@@ -303,7 +311,7 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
         mailbox.watched = watched.map(|(path, _)| path.clone()).collect();
         mailbox.worker_index = crate::state::mailbox::WorkerIndex::of(mailbox);
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
-        // This must come last, because it depends on `streaks`.
+        // Rebuild the set of workers that can take another message. This must come last, because it reads `streaks`.
         mailbox.recount_free();
     }
     cluster.timetable = timetable;
@@ -355,7 +363,7 @@ fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<>
     std::iter::once(Part::Node(name, Arc::new(rest))).chain(sessions.into_iter().flatten())
 }
 
-/// Takes the runs, reservations and deliveries out of a session, and returns them as parts.
+/// Takes the runs, reservations and deliveries out of a session, and returns one snapshot record for each.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
     let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.reserved));
     let deliveries = std::mem::take(&mut session.deliveries);
@@ -366,7 +374,7 @@ fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl 
         .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
 }
 
-/// Splits a mailbox into parts. Fields that can be derived from these parts are left out.
+/// Splits a mailbox into snapshot records. Fields that loading can derive from these records are left out.
 fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + use<> {
     let mut rest = mailbox.clone();
     (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied, rest.failing) = Default::default();

@@ -20,12 +20,14 @@ pub fn visits() -> u64 {
     VISITS.get()
 }
 
-/// The most messages that one log entry sweeps. A test can lower this for its thread with [`with_sweeps_of`].
+/// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. A test can lower
+/// this for its thread with [`with_sweeps_of`].
 pub fn swept_at_once() -> usize {
     if cfg!(probes) { SWEPT.get() } else { SWEPT_AT_ONCE }
 }
 
-/// Runs `body` with smaller sweeps, so that a few messages take several entries of the log.
+/// Runs `body` while bulk operations on mailboxes, such as a purge, handle at most `messages` per log entry. A test
+/// then needs only a few messages to make such an operation span several entries.
 pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
     let before = SWEPT.replace(messages);
     let result = body();
@@ -33,6 +35,6 @@ pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The most messages that one log entry sweeps, which takes each voter a few milliseconds. The rest waits for the next
-/// entry.
+/// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. That takes each
+/// voter a few milliseconds. The remaining messages wait for the next entry.
 pub const SWEPT_AT_ONCE: usize = 1_000;

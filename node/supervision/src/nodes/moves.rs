@@ -1,7 +1,7 @@
 //! Moves running children off a drained node, or onto one node with their colocated siblings.
 //!
-//! Children that restart together or are colocated move together, as soon as there are free slots for all of them. So
-//! each move finds these children, reserves slots for them all, and only then stops the first.
+//! Children that restart together or are colocated move together, as soon as there are free slots for all of them. So a
+//! move first finds all these children, then reserves slots for each, and only then stops their runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,7 +64,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Moves runs off drained nodes. It tries every run, without the help of the index.
+    /// Moves runs off drained nodes. Unlike `drain_into_free_slots`, this tries every run on such a node, even if no
+    /// other node has enough free slots for it.
     pub fn try_every_move(&mut self) {
         let drained = self.cluster.nodes.values().filter(|node| node.drained);
         let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
@@ -102,7 +103,7 @@ impl Transition<'_> {
             return;
         }
         if !has_reservation(self.view(), path) && choose(self.view(), path).is_err() {
-            // The child may not fit beside its colocated siblings. They may then have to move together.
+            // No node can take the child alone. If it is colocated, try to move it together with all its siblings.
             self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path));
             without_room.extend(whole);
             return;
@@ -127,12 +128,13 @@ impl Transition<'_> {
             without_room.extend(whole);
             return;
         }
-        // These reservations only proved that the temporary members fit. Such a member may turn out to have started,
-        // and then needs no slots. Otherwise its group reserves them again.
+        // The temporary members that have not started got reservations only to test that they fit, so remove those
+        // again. Such a member may have started without a report yet, and then never runs again. Otherwise its group
+        // reserves slots for it when it restarts.
         unstarted.iter().for_each(|path| drop(self.take_reservation(path)));
         self.count_work(leaving.len() * CHILD);
-        // Slots on the drained node are free now. A child may fit there that the remaining members of its group wait
-        // for.
+        // The new reservations have replaced some on a drained node, so that node has free slots now. Offer them,
+        // because a child that the rest of its group waits for may start even on a drained node.
         if drained_reservations {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -166,9 +168,10 @@ impl Transition<'_> {
         have_arrived
     }
 
-    /// Stops a temporary run on a drained node, unless other members of its group must stay on that node. The child
-    /// never restarts, so it needs no reservation. A job may finish first. `left_on` caches the result of [`left_of`]
-    /// for each group.
+    /// Stops a temporary run on a drained node, unless other members of its group must stay on that node. A temporary
+    /// child never restarts, so it needs no reservation elsewhere. A running job is left to finish.
+    ///
+    /// `left_on` caches, for each group, the drained nodes on which its members must stay.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
         let Some(run) = self.cluster.run(path).filter(|run| is_staying(&self.cluster, run)) else { return };
         if !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
@@ -193,8 +196,8 @@ impl Transition<'_> {
         for by in waiting.iter().chain(&apart) {
             self.gather(by);
         }
-        // If none of the children runs yet, the first may be assigned later in this command, to a node that cannot take
-        // the others. Gathering is then tried again.
+        // Supervisors with no running child could not be moved above. Their first child may be assigned later in this
+        // command, to a node that cannot take the others. So schedule another try for after that assignment.
         let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
         self.agenda.add_each(FollowUp::GatherAfterAssignment, to_begin);
@@ -206,7 +209,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The colocated supervisors whose children ran on different nodes, and may now share a node or fit on one.
+    /// Of the colocated supervisors whose children were spread over several nodes, returns those that are worth
+    /// checking again: their children may be on one node by now, or one node may have enough free slots for all.
     fn apart_that_may_fit(&mut self) -> Vec<Path> {
         if self.cluster.placement.apart().is_empty() || !self.cluster.follows(RULES_3) {
             return self.cluster.placement.apart().iter().cloned().collect();
@@ -238,8 +242,8 @@ impl Transition<'_> {
             self.evict(path, StopReason::Move);
         }
         for path in &waits_in_turn {
-            // An earlier member of its group may just have been asked to move, so this member must wait for its turn
-            // again.
+            // Take this group member out of the placement queue. An earlier member of its group may just have been
+            // stopped to move, and this one must not start before the earlier one is ready again.
             self.stand_down(path);
         }
         // The children that waited have reservations now, and can be placed.
@@ -267,17 +271,19 @@ impl Transition<'_> {
 
 /// The children that one move off a drained node involves.
 pub(crate) struct MovePlan {
-    /// The runs that leave together.
+    /// The paths of the runs that are stopped together to leave their drained nodes.
     pub leaving: BTreeSet<Path>,
-    /// The processes that need a reservation before any run stops. They are the leaving runs that restart, and the
-    /// colocated children and group members that have no usable node.
+    /// The processes for which the move must reserve slots on other nodes before it stops any run. These are the
+    /// processes in `leaving`, except temporary ones. They also include the colocated siblings and fellow group members
+    /// of those, unless they already run or have a reservation on a node that is up and not drained.
     pub needing: Vec<Path>,
-    /// The temporary members that have not started yet. They must fit on other nodes too, but keep no reservation.
+    /// The temporary children that have not started yet and would start again after the move. The move checks that they
+    /// fit on other nodes too, but keeps no reservation for them.
     pub unstarted: Vec<Path>,
 }
 
-/// Plans the move of the run at `path`. The plan includes the runs on drained nodes that are colocated with it or
-/// restart with it, and the same for each of those. Colocated children that do not run yet need a reservation too.
+/// Plans the move of the run at `path` off a drained node. Another run on a drained node joins the move if it is
+/// colocated with a moving run or restarts with one. The plan also lists the children that need a reservation.
 pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     let (mut leaving, mut needing) = (BTreeSet::new(), BTreeSet::new());
     // These sets record what has been visited, so that each colocated supervisor and each group is walked only once.
@@ -295,13 +301,14 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
             let (leave, stay): (Vec<Path>, Vec<Path>) =
                 cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
-            // The first run must be visited first, because its group restart includes those of the later runs.
+            // `joining` is a stack, so push in reverse to visit the runs in start order. A group restart for an early
+            // member covers the later members too, which then need no search of their own.
             joining.extend(leave.into_iter().rev());
             let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
             needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)));
         }
         if taken_along.contains(&path) {
-            // The group restart of an earlier member already includes this one.
+            // This member restarts with an earlier member of its group, so all that restart with it are recorded.
             continue;
         }
         for with in restarting_with(cluster, &path) {
@@ -315,8 +322,8 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         }
     }
     let mut unstarted = unstarted_temporaries(cluster, &leaving);
-    // A colocated temporary child may share no group with the others. If it has not started, it must fit too, or it
-    // would draw them back to the drained node.
+    // Also require slots for the leaving temporary children that have not started, even if they are in no group. If
+    // such a child fitted only on the drained node, its colocated siblings would have to follow it back there.
     if cluster.follows(RULES_7) && !together.is_empty() {
         unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
         unstarted.sort();
@@ -325,9 +332,9 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     MovePlan { unstarted, leaving, needing: needing.into_iter().collect() }
 }
 
-/// The temporary members that have not started yet, and that the group restarts of these runs would take down. Such a
-/// member starts again with its group. If it did not fit, the group would return to the drained node and be stopped
-/// again, over and over.
+/// Finds the temporary members that have not started yet, and that would be stopped if the groups of the `leaving` runs
+/// restarted. Such a member starts again with its group, so it must fit on another node too. Otherwise the group would
+/// return to the drained node and be stopped again, over and over.
 fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Path> {
     let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
     for path in leaving.iter().filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path)) {
@@ -352,8 +359,9 @@ fn is_unstarted_temporary(cluster: &Cluster, path: &Path) -> bool {
     cluster.run(path).is_some_and(is_unstarted) && is_temporary(cluster, path) && goes_on(cluster, path)
 }
 
-/// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.
-/// `known` caches, for each group, the position of the last member for which that is true.
+/// Whether moving this member of a `rest_for_one` group off a drained node needs more slots than the cluster has free.
+/// The later members restart with it, so the slots of those on drained nodes count too. `known` caches, for each group,
+/// the position of the last member that cannot move for this reason.
 fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
     let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else { return false };
     let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
@@ -388,8 +396,8 @@ fn stays_or_has_reservation(cluster: &Cluster, path: &Path) -> bool {
     place || cluster.run(path).is_some_and(|run| takes_work(&run.node, run.session))
 }
 
-/// Whether a run is reachable and has not been asked to stop. An unreachable run moves only once its node is back,
-/// because a reservation would be unused until then.
+/// Whether a run is reachable and has not been asked to stop. Only such a run may begin a move. An unreachable run
+/// cannot be stopped until its node is back, so the slots reserved for its move would lie unused.
 fn is_staying(cluster: &Cluster, run: &Run) -> bool {
     run.stopping.is_none() && !cluster.is_unreachable(run)
 }
@@ -413,7 +421,7 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     lasting.filter_map(stays_on).collect()
 }
 
-/// Whether a member is the next to start in its group, and waits only for a node.
+/// Whether a member is the next to start in its starting group, has no delay left, and waits only for a node.
 fn is_placed_in_turn(cluster: &Cluster, path: &Path) -> bool {
     let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
     let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);

@@ -26,7 +26,8 @@ pub const MAX_NODES: usize = 10_000;
 const RETURN_TOGETHER: Duration = Duration::from_secs(1);
 
 impl Transition<'_> {
-    /// Grants a session to a runner, and ends the older sessions that the request proves to be over.
+    /// Grants a new session to a node. First it ends the node's older sessions whose processes, according to the
+    /// request, are proven to be gone.
     pub fn grant_session(&mut self, mut request: SessionRequest) -> Outcome {
         let name = request.node.clone();
         if let Some(granted) = granted(&self.cluster, &name, request.nonce) {
@@ -38,7 +39,8 @@ impl Transition<'_> {
             return Err(Rejection::TooMany { what, limit: MAX_NODES as u64 });
         }
         for over in std::mem::take(&mut request.proven_over) {
-            // The request may name many sessions, but only the few known ones cost a search of `stopped`.
+            // Searching the list `request.stopped` is slow if the request names many sessions. So first check that the
+            // cluster still knows this session, which is true of only a few.
             if self.cluster.session(&name, over).is_some() && request.stopped.contains(&over) {
                 self.had_left(&name, over);
             }
@@ -57,15 +59,16 @@ impl Transition<'_> {
         let name = request.node.clone();
         let done = self.grant_session(request)?;
         if let Done::Granted(session) = done {
-            // A repeated request may name a session that is no longer the current one.
+            // Record the node's version and abilities. Ignore the error, which only means that the request was a retry
+            // and its session is no longer the node's current one.
             _ = self.node_knows(&name, session, rules, enforces);
         }
         Ok(done)
     }
 
-    /// Creates the new current session of a node. An older session stays until its runs are known to have ended. One
-    /// without runs is dropped at once, because only the current session gets work. So a series of requests that were
-    /// granted too late leaves no sessions behind.
+    /// Creates the new current session of a node. An older session stays until its runs are known to have ended. An
+    /// older session without runs is dropped at once, because only the current session gets new runs. So unused
+    /// sessions do not pile up if a node asks again and again.
     fn begin_session(&mut self, request: SessionRequest) -> SessionId {
         let SessionRequest { node: name, nonce, address, role, labels, slots, pid, proven_over: _, stopped: _ } =
             request;
@@ -103,7 +106,8 @@ impl Transition<'_> {
         id
     }
 
-    /// Records the version of a node and the limits that it can enforce. Children that waited for these may fit now.
+    /// Records the newest rules version that a node supports, and the resource limits that it can enforce. Children
+    /// that need such a version or limit may now be placed on the node.
     pub fn node_knows(
         &mut self,
         name: &NodeName,
@@ -144,7 +148,8 @@ impl Transition<'_> {
             }
             Observation::Ready { path, incarnation } => self.run_ready(&path, incarnation, node, id),
             Observation::Exited { path, incarnation, exit, started } => {
-                // A run whose lease has expired ends as lost, even if the session teardown has not reached it yet.
+                // Ignore the exit if the node's lease has expired, unless the run may outlive the lease. The cleanup of
+                // the expired session takes several log entries, and will record this run as lost.
                 let counts = |run: &Run| run.survives_disconnect || !self.cluster.is_unreachable(run);
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id).filter(counts) {
                     self.run_over(&path, run, RunEnd::Exited { exit, started });
@@ -206,8 +211,8 @@ impl Transition<'_> {
             run.outage.iter_mut().for_each(|outage| outage.replaces = None);
         }
         self.set_timeout(path);
-        // A temporary child that has started never restarts, so its group now needs fewer slots to leave the drained
-        // node.
+        // A temporary child that has started will never start again. If its node is drained, its group now needs fewer
+        // slots elsewhere in order to leave, so try that move again.
         if self.cluster.follows(RULES_6) && is_drained(&self.cluster, node) && is_temporary(&self.cluster, path) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }

@@ -32,7 +32,7 @@ impl Transition<'_> {
         self.stop_last_runs(name, id);
     }
 
-    /// Gives a session no more work. Returns whether it was the current session of its node.
+    /// Stops assigning new runs to a session. Returns whether it was the current session of its node.
     pub(super) fn close_session(&mut self, name: &NodeName, id: SessionId) -> bool {
         let was_current = self.node(name).current.take_if(|current| *current == id).is_some();
         if was_current {
@@ -41,8 +41,8 @@ impl Transition<'_> {
         was_current
     }
 
-    /// If a node shuts down, this stops the run of each tree that is last in start order there. If earlier steps have
-    /// visited only some of the runs, it begins again with the first.
+    /// Begins to stop the runs of a node that shuts down. In each tree, it stops the run on that node that is last in
+    /// start order. If an earlier call has not visited all runs yet, this one starts over from the first.
     pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
         let kind = TeardownKind::ShuttingDown;
         let is_lost = self.cluster.teardowns.iter().any(|other| other.session == id && other.kind != kind);
@@ -65,7 +65,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The runs that this step of a session teardown visits. If more are left, the teardown is queued for another step.
+    /// The next batch of runs to handle for a session that ends or shuts down. The size of a batch is limited, so that
+    /// other commands need not wait long. If more runs are left, the teardown is queued for a later log entry.
     pub(super) fn next_runs(&mut self, teardown: &SessionTeardown) -> OrdSet<Path> {
         self.cluster.records().teardowns.retain(|other| other.session != teardown.session);
         let Some(session) = self.cluster.session(&teardown.node, teardown.session) else { return OrdSet::new() };
@@ -100,7 +101,8 @@ impl Transition<'_> {
             // Another worker of the pool is still stopping, and its end will continue the shutdown.
             return;
         }
-        // The trees that contain the dependencies of the ended run may have waited for it to stop.
+        // Continue in the tree of the ended run, and also in the trees of its dependencies. A dependency stops only
+        // after the runs that depend on it, so it may have waited for this run.
         let needed = self.cluster.named_in_after(ended).into_iter().filter(|_| self.cluster.follows(RULES_7));
         for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
             let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else { continue };
@@ -111,13 +113,14 @@ impl Transition<'_> {
         }
     }
 
-    /// The process or pool to stop next for a tree under a session. That is the last one in start order, unless others
-    /// under the session depend on it and must stop first.
+    /// The process or pool to stop next for the tree at `root`, on a node that shuts down. That is the last one on this
+    /// node in start order, unless other members on the node depend on it and must stop first.
     fn next_to_stop(&mut self, root: Path, name: &NodeName, id: SessionId) -> Option<Path> {
         self.cluster.member(&root)?;
         let mut next = self.last_run(root, name, id)?;
         let runs = self.cluster.session(name, id)?.assigned.clone();
-        // Specs with a dependency cycle are refused, so this bound only guards against a bug.
+        // Follow the chain of dependents to its end. Specs with a dependency cycle are refused, so the limit on the
+        // number of iterations only guards against a bug.
         for _ in 0..if self.cluster.follows(RULES_7) { runs.len() } else { 0 } {
             let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
             let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else { break };

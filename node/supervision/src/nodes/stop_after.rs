@@ -5,8 +5,8 @@
 //!   cluster                ├─ lease ─┤ unreachable ├────── the rest, and a margin ──────┤ lost
 //! ```
 //!
-//! The wait is a timer in cluster time. That time may jump when the leader changes, so each new leader restarts all
-//! these timers.
+//! The cluster waits for that moment with a timer in cluster time, the clock that the leader stamps on log entries.
+//! That clock may jump when the leader changes, so each new leader restarts all these timers.
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ impl Cluster {
 }
 
 impl Transition<'_> {
-    /// Starts the timer of a run that has become unreachable. Returns the wait, or `None` if the run has no
-    /// `stop_after`.
+    /// Starts the timer after which an unreachable run with `stop_after` counts as ended and may be replaced. Returns
+    /// the length of that timer, or `None` if the run has no `stop_after`.
     pub(super) fn begin_countdown(&mut self, path: &Path) -> Option<Duration> {
         let run = self.cluster.run(path)?;
         let wait = wait_for_end(run, self.cluster.session(&run.node, run.session)?.silent_for)?;
@@ -40,8 +40,8 @@ impl Transition<'_> {
         Some(wait)
     }
 
-    /// Restarts the timer of each unreachable run with its full wait, because a new leader trusts no time that another
-    /// leader has measured.
+    /// Restarts the `stop_after` timer of each unreachable run at its full length. A new leader does this because the
+    /// cluster's clock may jump at a change of leader, and a timer that fired early could allow two copies.
     pub(crate) fn restart_countdowns(&mut self) {
         for (_, path) in self.cluster.timers.clone() {
             if let Some(wait) = self.cluster.run(&path).and_then(|run| wait_for_end(run, Duration::ZERO)) {
@@ -61,7 +61,8 @@ impl Transition<'_> {
     }
 }
 
-/// How long the process may still live if its lease has not been renewed for `silent_for`.
+/// How much longer the process of a run with `stop_after` may live on a disconnected node, including safety margins.
+/// `silent_for` is the time that has already passed without a renewal of the node's lease.
 fn wait_for_end(run: &Run, silent_for: Duration) -> Option<Duration> {
     let (stop_after, grace) = run.stop_after()?;
     Some(stop_after.saturating_sub(silent_for) + grace + (stop_after + grace) / DRIFT + KILL_MARGIN)

@@ -24,24 +24,28 @@ use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_5;
 
-/// The default of `max_node_losses`. The first five losses in a row delay nothing, so a failover drill sees no
-/// difference.
+/// The default of `max_node_losses`: the number of node losses in a row after which a child can be quarantined. Only
+/// the sixth loss begins to delay its restarts, so a test that kills a few nodes is not affected.
 const DEFAULT_LOSSES: u32 = 8;
-/// The number of different nodes that must be lost in trials before a quarantine. A single one may be a broken machine.
+/// The number of different nodes that must be lost while a suspected child is tested on them, before the child is
+/// quarantined. One is not enough, because that machine may be broken itself.
 const TRIALS: usize = 2;
-/// The most children on trial. Further ones restart as usual, so a false suspicion cannot hold back a whole cluster.
+/// The most children that can be suspected of taking nodes down at one time. Each start of such a child is delayed.
+/// Further children restart as usual, so a false suspicion cannot hold back a whole cluster.
 const MAX_SUSPECTS: usize = 64;
-/// The most times that the pause before a trial doubles after inconclusive trials. The pause gives lost machines time
-/// to boot.
+/// A child that is suspected of taking nodes down pauses before each test run, so that lost machines can boot. The
+/// pause doubles after each test that proves nothing, at most this many times.
 const MAX_DOUBLINGS: u32 = 3;
-/// The longest time that a suspect waits for the trials of other suspects. Beyond that, only placement keeps them
-/// apart.
+/// Children that are suspected of taking nodes down are tested one after the other. If that would add more than this
+/// time to a child's wait, the child does not wait for the others, and only prefers a node without them.
 const LONGEST_QUEUE: Duration = Duration::from_secs(60);
 
 impl Transition<'_> {
-    /// Records the loss of a session, and returns the new evidence against its `runs`. `is_witnessed` means that a
-    /// working cluster noticed the loss. It is false after an outage of the whole cluster, when the nodes report their
-    /// own losses.
+    /// Records the loss of a node's session. For each child in `runs`, returns the updated evidence that this child
+    /// takes its nodes down.
+    ///
+    /// `is_witnessed` means that a working cluster noticed the loss. It is false after an outage of the whole cluster,
+    /// when the nodes report their own losses. Such a loss is not held against any child.
     pub(super) fn weigh_loss(
         &mut self,
         node: &NodeName,
@@ -62,8 +66,8 @@ impl Transition<'_> {
         evidence
     }
 
-    /// Stores the evidence against a child whose run is about to end as lost. Returns how long its next start must
-    /// wait.
+    /// Stores the evidence that a child takes its nodes down, just before its run ends as lost. Depending on the
+    /// evidence, this quarantines the child or marks it as suspected. Returns how long its next start must wait.
     pub(super) fn act_on_evidence(&mut self, path: &Path, mut evidence: LossEvidence) -> Duration {
         let suspects = &self.cluster.head.loss_watch.suspects;
         let has_room = suspects.len() < MAX_SUSPECTS || suspects.contains(path);
@@ -88,8 +92,8 @@ impl Transition<'_> {
         pause
     }
 
-    /// Discounts a suspect's last trial if another node is lost soon afterwards, because both losses may belong to one
-    /// outage.
+    /// Called after a node loss, for each child that is suspected of taking nodes down. If the child lost a node only
+    /// moments earlier, that earlier loss no longer counts toward a quarantine, because one outage may explain both.
     fn void_recent_trial(&mut self, path: &Path) {
         let now = self.now();
         if let Some(evidence) = &mut self.member(path).fatal_runs
@@ -107,9 +111,9 @@ struct NodeLoss<'c> {
     is_witnessed: bool,
     /// The time of the previous node loss, if it is recent enough to belong to the same outage.
     recent: Option<Duration>,
-    /// Whether only one suspicious child or group ran on the node.
+    /// Whether exactly one child or group that is suspected of taking nodes down ran on the lost node.
     has_one_suspect: bool,
-    /// The workers that held messages. They are not blamed, because the mailbox rules suspect their messages instead.
+    /// The workers that held messages when the node was lost. The loss is blamed on those messages, not on the workers.
     busy: BTreeSet<&'c Path>,
 }
 
@@ -117,7 +121,7 @@ impl<'c> NodeLoss<'c> {
     fn new(cluster: &'c Cluster, session: &'c Session, runs: &OrdSet<Path>, is_witnessed: bool) -> Self {
         let suspicious =
             runs.iter().filter(|path| cluster.evidence(path).is_some_and(|known| is_suspicious(cluster, path, known)));
-        // The members of a group cannot run without each other, so they are tried as one.
+        // The members of a group cannot run without each other, so count the whole group as one possible culprit.
         let unit = |path: &Path| upwards(path).filter(|at| at == path || is_group(cluster, at)).last();
         let units: BTreeSet<_> = suspicious.map(unit).collect();
         Self {
@@ -151,7 +155,7 @@ impl<'c> NodeLoss<'c> {
         Some(evidence)
     }
 
-    /// Whether the node may have failed together with the previous one.
+    /// Whether this node loss and the previous one may be one outage. The loss is then not held against the run.
     fn may_be_outage(&self, run: &Run, evidence: &LossEvidence) -> bool {
         match (self.recent, run.stage) {
             (None, _) => false,
@@ -176,8 +180,9 @@ fn suspected_after(cluster: &Cluster, path: &Path) -> Option<usize> {
     }
 }
 
-/// The delay before a suspect's next trial. It shows that nodes stay up without the suspect, and lasts until the trials
-/// of other suspects are over, unless that takes too long.
+/// The delay before the next test run of a child that is suspected of taking nodes down. The delay shows whether nodes
+/// stay up without this child. It is extended until the tests of other suspected children are over, unless that adds
+/// more than `LONGEST_QUEUE`.
 fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
     let in_vain = evidence.trials.saturating_sub(evidence.nodes_of_trials().len() as u32);
     let pause = SAME_OUTAGE * (1 << in_vain.min(MAX_DOUBLINGS));

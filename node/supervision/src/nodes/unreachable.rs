@@ -10,9 +10,10 @@
 //! exactly one session. After a lease has ended, the node asks for a new session as usual. Under that session it sends
 //! one `Observation::Kept`, which lists the surviving runs of its older sessions.
 //!
-//! Only this report moves a run, because it proves that the process which owns the run has begun the new session. A
-//! session request proves no such thing, since it may arrive late or its answer may be lost. A restarted node process
-//! has no runs, and its proof that the older sessions are over ends theirs.
+//! Only that observation moves a run to the new session, because it proves that the node process which owns the run
+//! uses that session. A session request proves no such thing, since it may arrive late or its answer may be lost. If
+//! the node process has restarted instead, it has no runs left. Its session request then proves that the older sessions
+//! are over, which ends their runs.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ impl Transition<'_> {
     /// Marks a run as unreachable: the lease of its node has ended, but it still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
         if self.cluster.follows(RULES_8) {
-            // The member is unchanged, but it no longer counts as healthy.
+            // Schedule a check of the group and pool above this member, because it no longer counts as healthy.
             self.member_for_review(path);
         }
         if let Some(wait) = self.begin_countdown(path) {
@@ -41,8 +42,9 @@ impl Transition<'_> {
         self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
     }
 
-    /// Handles a runner's list of the runs that are `left` of its `former` sessions. These runs continue under the
-    /// session `id`, and all other runs of those sessions end.
+    /// Handles a node's report of the runs that have survived a disconnect. `former` lists the node's older sessions,
+    /// and `left` lists their surviving runs. These continue under the new session `id`, and all other runs of the
+    /// older sessions end.
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
         for older in former.iter().filter(|older| **older < id) {
@@ -80,7 +82,8 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, id) {
             session.add_run(path, slots);
         }
-        // The report may have arrived so late that the lease of the new session has ended too.
+        // The node's report of this surviving run may have arrived so late that the new session's lease has expired
+        // too. The run then stays unreachable, so start its `stop_after` timer again.
         if self.cluster.session(&node, id).is_some_and(|session| session.silent) && self.begin_countdown(path).is_some()
         {
             return;

@@ -1,4 +1,4 @@
-//! Gives a waiting child its node and its next incarnation, and a waiting group its reservations.
+//! Assigns a node and a new incarnation to a waiting child, and reserves slots for the members of a waiting group.
 
 use std::cell::LazyCell;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
 impl Transition<'_> {
-    /// Places a waiting child or group. If no node can take it, this stores the reason.
+    /// Places a waiting child or group. If no node can take it, it keeps waiting, and the reason is stored with it.
     pub fn place(&mut self, path: &Path) {
         let placed = match self.cluster.process(path) {
             Some(_) => self.place_process(path),
@@ -43,14 +43,14 @@ impl Transition<'_> {
             Some(kept) if has_reservation => kept,
             kept => match (self.choose_node_once(path), kept) {
                 (Err(reason), Some((node, session))) if has_drained_reservation && !can_use_drained_reservation => {
-                    // The child keeps its reservation on the drained node, because its colocated siblings are elsewhere
-                    // only for now.
+                    // No node fits, and the child cannot use its reservation on the drained node while its colocated
+                    // siblings are elsewhere. They may return there, so put the reservation back.
                     self.reserve(path, node, session);
                     return Err(reason);
                 }
                 (chosen, kept) => {
-                    // The slots of the reservation are free now. The child may leave a drained node alone, even if its
-                    // whole group could not.
+                    // The child's old reservation was removed above, so offer its slots to waiting children. If that
+                    // reservation was on a drained node, the child returns there only if no other node fits.
                     if kept.is_some() {
                         self.agenda.add(FollowUp::OfferFreeSlots);
                     }
@@ -62,7 +62,7 @@ impl Transition<'_> {
                 }
             },
         };
-        // The child has returned to a drained node, and another node may already have free slots for its move.
+        // The child is placed on a drained node, so it must move again. Check now whether another node has free slots.
         if is_drained(&self.cluster, &node) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -90,16 +90,16 @@ impl Transition<'_> {
             self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
         }
         self.reserve_for_group(path)?;
-        // These members may have reservations on a drained node. A child that must start before them may now use that
-        // node too, so that it does not hold them up.
+        // Try the waiting children again, because members of this group may now have reservations on a drained node. A
+        // child that must start before those members may then use that node too, so that it does not hold them up.
         self.agenda.add(FollowUp::OfferFreeSlots);
         self.stop_waiting(path);
         self.set_group(path, Group::Starting);
         Ok(())
     }
 
-    /// Chooses a node for a child, or returns why none fits. A failure is cached for all children with the same
-    /// requirements until slots are freed.
+    /// Chooses a node for a child, or returns why none fits. A failure is cached for the current round of placement, so
+    /// further children with the same requirements fail without another search.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
         let kind = LazyCell::new(|| Requirements::of(&self.cluster, path));
         if !self.failed_requests.is_empty()
@@ -172,9 +172,9 @@ impl Transition<'_> {
     }
 }
 
-/// The process to test first for a group below a colocated supervisor. If no node fits this process, the group cannot
-/// start. The test is cheap because its failure is cached, while trying the whole group visits everything below that
-/// supervisor.
+/// The first process of a group below a colocated supervisor, for a quick check before the whole group is placed. If no
+/// node fits this one process, the group cannot start either. That saves trying the whole group, which would visit
+/// every member below the supervisor. It is `None` if the check does not apply.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
     colocated_by(cluster, group)
         .filter(|_| cluster.follows(RULES_3) && drained_reservations(cluster).next().is_none())?;

@@ -13,7 +13,8 @@ use crate::state::queries::{goes_on, is_drained, is_temporary};
 use crate::state::transition::Transition;
 use crate::state::turns::pool_of;
 
-/// The most passes over the children. Several are needed, because one move can make another one worthwhile.
+/// The most times that a rebalance goes through all children in search of moves. It takes several rounds, because one
+/// move can make another one worthwhile.
 const PASSES: usize = 4;
 
 /// Whether a child can restart on another node without an effect on other children, and without losing its work.
@@ -24,7 +25,8 @@ pub(crate) fn may_move_alone(cluster: &Cluster, path: &Path) -> bool {
         && !path.parent().is_some_and(|parent| is_group(cluster, &parent))
 }
 
-/// The moves that reach a goal. Those of workers come first, because a pool keeps serving meanwhile.
+/// Plans the moves that rebalance children or take workers off a node, as `goal` asks. Moves of pool workers come
+/// first, because the rest of a pool keeps serving while one worker moves.
 pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     let is_meant = |path: &Path, node: &NodeName| match goal {
         MoveGoal::Rebalance(top) => top.as_ref().is_none_or(|top| path.is_within(top)),
@@ -41,7 +43,7 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     };
     let mut candidates: Vec<&Path> = cluster.members.keys().filter(is_free).collect();
     candidates.sort_by_key(|path| pool_of(cluster, path).is_none());
-    // Each move is reserved in a copy of the state, so the next choice sees it.
+    // Plan on a copy of the state, and reserve slots there for each move, so that later choices see them as used.
     let mut copy = cluster.clone();
     let (mut change, mut leaving, mut found) = (Transition::new(&mut copy, 0), BTreeMap::new(), Vec::new());
     for _ in 0..PASSES {
@@ -64,8 +66,8 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     found
 }
 
-/// The current node of a run, with a better node and its session if there is one. `leaving` counts the runs that the
-/// moves planned so far take off each node.
+/// Finds a better node for a running child. Returns its current node, the better node and that node's session.
+/// `leaving` counts the runs that the moves planned so far take off each node.
 fn better_node(
     cluster: &Cluster,
     path: &Path,
@@ -80,8 +82,8 @@ fn better_node(
         rank.children -= leaving.get(*name).copied().unwrap_or(0) + usize::from(*name == here);
         (rank, *name, node.current)
     });
-    // A node that has failed to start the child would fail again. The current node is first in the list, so it wins a
-    // tie.
+    // Skip other nodes that have recently failed to start the child, and the current node if the child must leave. The
+    // current node is first in the list, so the child stays in case of a tie.
     let usable = ranks
         .filter(|(rank, name, _)| if *name == here { !must_leave } else { rank.penalty == 0 && !rank.has_refused });
     let (_, best, session) = usable.min_by_key(|(rank, ..)| *rank).filter(|(_, name, _)| *name != here)?;

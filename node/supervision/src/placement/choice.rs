@@ -44,7 +44,8 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         nodes = best_for_trial(cluster, path, process, nodes.into_iter().filter(fits).collect());
     }
     let crowds = crowds(cluster, path, &process.spec, &nodes);
-    // If this choice decides the node of all colocated children, the preferences and penalties of all of them count.
+    // If no colocated sibling has a node yet, they will all follow this child. So rank the nodes by the preferred
+    // labels and the failed starts of all of them.
     let all = match &*colocation {
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
         Some(_) | None => &[process],
@@ -61,7 +62,8 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     chosen.ok_or_else(|| "no node is up".into())
 }
 
-/// The best node for a running child, if the child is spread better there than on `here` and loses no preferred label.
+/// The best node for a child that now runs on `here`, if moving there improves its `spread`. That node must have fewer
+/// of the child's siblings under its value of the `spread` label, and no fewer preferred labels than `here`.
 pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
     let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
@@ -70,7 +72,8 @@ pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) 
     (crowds[1] < crowds[0] && preferred[1] >= preferred[0]).then_some(best)
 }
 
-/// Whether the child fits a node that has not failed to start it since its last start, without moving other children.
+/// Whether some node can take the child without moving other children. Nodes that have failed to start the child since
+/// its last successful start do not count.
 pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
     let Some(process) = view.cluster.process(path) else { return false };
     let colocation = colocation(view, path);
@@ -177,8 +180,8 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     Some(moving)
 }
 
-/// Whether a child can restart on the node of its ended run. A drained node qualifies only if no other node could take
-/// the child, because a restart must not wait for free slots as a move does.
+/// Whether a child can restart on the node of its ended run. A drained node is allowed only if no other node can take
+/// the child, so that a drain never keeps a child down.
 pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
     let could_leave = || has_reservation(view, path) || choose(view, path).is_ok();
     can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
@@ -190,16 +193,16 @@ pub(crate) fn has_reservation(view: CachedView<'_>, path: &Path) -> bool {
     is_reserved(view, path, false)
 }
 
-/// Whether a child has a reservation that its colocated siblings allow it to use. `on_drained` selects whether the node
-/// must be drained or must not be.
+/// Whether a child has a reservation on a node that its colocated siblings allow it to use. If `on_drained` is true,
+/// only a reservation on a drained node counts. Otherwise only one on an undrained node does.
 pub fn is_reserved(view: CachedView<'_>, path: &Path, on_drained: bool) -> bool {
     let Some(place) = reserved_on(view.cluster, path, on_drained) else { return false };
     let anchor = colocation(view, path).and_then(|together| together.anchor);
     anchor.is_none_or(|anchor| anchor == place.node)
 }
 
-/// The reservation of a child, if it belongs to the current session of its node. `drained` selects whether that node
-/// must be drained or must not be.
+/// The reservation of a child, if it belongs to the current session of its node. If `drained` is true, only a
+/// reservation on a drained node is returned. Otherwise only one on an undrained node is.
 pub(crate) fn reserved_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Reservation> {
     let place = cluster.process(path)?.reservation.as_ref()?;
     let node = cluster.nodes.get(&place.node)?;

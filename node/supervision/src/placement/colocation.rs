@@ -16,24 +16,25 @@ use crate::state::colocated::{Anchor, CachedView, Together, only_node, whereabou
 use crate::state::groups::colocated_by;
 use crate::state::queries::free;
 
-/// The limits that its colocated siblings put on the placement of a child.
+/// The constraints on a child's placement that follow from having to share a node with its colocated siblings.
 pub(crate) struct Colocation<'a> {
     cluster: &'a Cluster,
     /// The outermost supervisor with `colocate = true` above the child.
     by: Path,
     /// The node on which a colocated child already runs or has a reservation. It is never a drained node.
     pub anchor: Option<NodeName>,
-    /// The drained nodes on which colocated siblings run or have a reservation. It is empty if there is an anchor.
+    /// The drained nodes on which colocated siblings run or have a reservation. It is empty if a sibling has already
+    /// fixed the node for all (`anchor`).
     left_on: BTreeSet<NodeName>,
-    /// The colocated processes that still need a node, including the child itself and those that must leave a drained
-    /// node. It is empty if there is an anchor.
+    /// The colocated processes that still need a node, including the child being placed and those that must leave a
+    /// drained node. It is empty if a sibling has already fixed the node for all (`anchor`).
     pub to_come: Vec<&'a Process>,
-    /// All colocated children, which may have to leave the anchor together. This is computed once, and only to explain
-    /// why a node cannot take the child.
+    /// All children below the colocated supervisor, which would have to move together to another node. They are
+    /// collected on first use, and only to explain why a node cannot take the child.
     whole: OnceCell<Option<ColocatedSet<'a>>>,
 }
 
-/// The colocation limits for the child at `path`, or `None` if the child is not colocated.
+/// The constraints that colocated siblings put on placing the child at `path`, or `None` if it is not colocated.
 pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Colocation<'a>> {
     let by = colocated_by(view.cluster, path)?;
     if let Some(node) = only_node(view.cluster, &by, path) {
@@ -44,7 +45,7 @@ pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Coloca
 }
 
 impl Colocation<'_> {
-    /// Whether there is no anchor yet, so that the node chosen for this child must take all colocated children.
+    /// Whether no colocated child has fixed the node yet. The node chosen for this child must then take them all.
     pub fn is_open(&self) -> bool {
         self.anchor.is_none()
     }
@@ -79,7 +80,8 @@ impl Colocation<'_> {
         self.anchor.as_ref().map_or_else(all_fit, |anchor| anchor == name)
     }
 
-    /// The slots that the processes in `to_come` need together, and the slots that a node can offer them.
+    /// Returns two numbers: the slots that the colocated processes without a node need together, and the slots that
+    /// this node can offer them.
     fn room(&self, name: &NodeName, node: &Node) -> (u64, u64) {
         let needed = self.to_come.iter().map(|process| u64::from(process.spec.slots)).sum();
         // Slots that these processes already use or have reserved on the node are available to them too.
@@ -87,13 +89,14 @@ impl Colocation<'_> {
     }
 
     /// Whether colocation allows the child to restart on its previous node. A drained node is allowed unless a sibling
-    /// is on another node already. The siblings that have not started need not fit there, because they wait for another
-    /// node anyway.
+    /// already runs or has a reservation on an undrained node. The drained node need not have slots for the siblings
+    /// that have not started, because those wait for another node anyway.
     pub fn lets_return_to(&self, name: &NodeName, node: &Node) -> bool {
         (self.is_open() && node.drained) || self.fits(name, node)
     }
 
-    /// The drained nodes on which colocated siblings run or have a reservation. There are none if there is an anchor.
+    /// The drained nodes on which colocated siblings run or have a reservation. There are none if a sibling already
+    /// runs or has a reservation on an undrained node.
     pub fn left_behind_on(&self) -> impl Iterator<Item = &NodeName> {
         self.left_on.iter()
     }
@@ -111,8 +114,8 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
 
 impl Together {
     fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
-        // A run decides the anchor before a reservation does. Their nodes differ only after a new spec has turned
-        // colocation on.
+        // The child must go to the node of a running sibling, or else to that of a sibling's reservation. These nodes
+        // differ only after a new spec has turned colocation on.
         let kept = || self.reserved.iter().find(|at| self.processes[**at].0 != *path);
         let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
             Some(Some(Anchor::Runs(node) | Anchor::Reserved(node))) => Some(node.clone()),

@@ -59,9 +59,9 @@ pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTre
     starting.iter().filter(goes_back).collect()
 }
 
-/// A drained node for a child that later members of a starting group wait for, at any level above it. The child may use
-/// such a node if one of those members has a reservation on a drained node, because that member could not start
-/// otherwise.
+/// Finds a drained node on which a child may start as an exception, because later members of a starting group wait for
+/// it. The exception applies only if one of those members has a reservation on a drained node. That member could not
+/// restart there as long as this child found no node.
 pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     if !fits_a_drained_node(view.cluster, path) {
         return None;
@@ -81,8 +81,9 @@ pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> O
     first_to_return_to(view, path, colocation.left_behind_on())
 }
 
-/// A drained node that can take a child, and on which one of the processes in `starting` has a reservation. It is
-/// `None` if the child's colocated siblings are on a drained node, because the child must follow them.
+/// Finds a drained node on which a child can start beside its group: one of the processes in `starting` must have a
+/// reservation there. It is `None` if the child's colocated siblings are on a drained node, because the child must then
+/// follow those instead.
 pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
     let cluster = view.cluster;
     fits_a_drained_node(cluster, path).then_some(())?;
@@ -98,8 +99,8 @@ pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Pa
     first_to_return_to(view, path, back.into_iter().filter(|name| takes_all(name)))
 }
 
-/// Whether any drained node has the labels and the free slots for a child. Callers check this first, because it visits
-/// no other member and rules out most waiting children.
+/// Whether any drained node has the labels and the free slots for a child. This is a cheap first check before the
+/// search for a drained node to start on, because it visits no other member and rules out most waiting children.
 fn fits_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
     let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drained);
     drained
@@ -121,7 +122,7 @@ fn first_to_return_to<'n>(
 /// starting group above `path`.
 pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
-    // The callers only search the result for reservations on drained nodes.
+    // Skip the search if no drained node has a reservation. The result is only used to find such reservations.
     if drained_reservations(cluster).next().is_none() {
         return found;
     }

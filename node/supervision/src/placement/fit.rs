@@ -61,14 +61,15 @@ pub(crate) fn has_room(node: &Node, spec: &ProcessSpec) -> bool {
 /// How well a node suits a child. The lowest rank is the best, and the node's name breaks a tie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// False for the node that a planned move has already chosen. That node wins, because otherwise two nodes could
-    /// alternate forever in fetching the child's files.
+    /// False if a planned move has already chosen this node for the child, which makes the node rank first. The node
+    /// fetches the child's files before the move. If the choice could change meanwhile, two nodes could keep replacing
+    /// each other as the destination, and the move would never happen.
     is_no_destination: bool,
     pub has_refused: bool,
     preferred: std::cmp::Reverse<usize>,
     pub penalty: u32,
-    /// The number of siblings on nodes with the same value of the `spread` label, and the number of the pool's other
-    /// workers on this node.
+    /// Two counts, where lower is better. The first is the number of the child's siblings on nodes that share this
+    /// node's value of the `spread` label. The second is the number of other workers of its pool on this node.
     crowd: (u32, u32),
     pub children: usize,
 }
@@ -90,7 +91,8 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     }
 }
 
-/// The `crowd` of a child's [`Rank`] for each of `nodes`.
+/// For each of `nodes`, two counts that help to spread a child: its siblings on the nodes that share this node's value
+/// of the `spread` label, and the other workers of its pool on this node.
 pub(crate) fn crowds(
     cluster: &Cluster,
     path: &Path,

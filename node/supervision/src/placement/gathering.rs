@@ -1,7 +1,8 @@
 //! Finds one node for all children of a colocated supervisor, if they run on different nodes or one of them does not
 //! fit beside the others.
 //!
-//! The move waits for a temporary child to end, because that child would not start again. See `nodes/moves.rs`.
+//! If one of the children is temporary and running, the move waits for it to end, because it would not start again
+//! after a stop. `nodes/moves.rs` carries out the move.
 
 use std::collections::BTreeSet;
 
@@ -36,13 +37,13 @@ pub(crate) struct ColocatedSet<'a> {
     pub running: Vec<(Path, &'a Run)>,
     /// The processes that need slots on the destination node, including finished ones that restart with their group.
     pub needing: Vec<(Path, &'a Process)>,
-    /// The condition that the move waits for, as text for users.
+    /// What must happen before the colocated processes can move to one node, as text for users.
     awaits: Option<String>,
 }
 
 impl<'a> ColocatedSet<'a> {
-    /// Collects the processes below `by`. Returns `None` if no move is needed, because none of them runs or the
-    /// supervisor is about to stop.
+    /// Collects the processes below the colocated supervisor `by`. Returns `None` if they need not move to a common
+    /// node, because none of them runs or the supervisor is about to stop.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         if !goes_on(cluster, by) || is_taken_down_with(cluster, by) {
             return None;
@@ -66,8 +67,8 @@ impl<'a> ColocatedSet<'a> {
         Some(Self { cluster, by: by.clone(), running, needing, awaits })
     }
 
-    /// The node to which all processes should move. It is `None` if they are all there already, if the move must wait,
-    /// or if no node can take them now.
+    /// The node to which all these colocated processes should move. It is `None` if they are all there already, if no
+    /// node can take them now, or if they must wait, for example for a temporary child to end.
     pub fn destination(&self) -> Option<(NodeName, SessionId)> {
         if self.awaits.is_some() {
             return None;
@@ -82,7 +83,7 @@ impl<'a> ColocatedSet<'a> {
         Some((name.clone(), node.current?))
     }
 
-    /// The reason why a node cannot take all processes, or `None` if it can.
+    /// The reason why a node cannot take all these colocated processes together, or `None` if it can.
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         let by = &self.by;
         let Some(session) = node.current.filter(|_| !node.drained) else { return Some("takes no work".into()) };
@@ -104,14 +105,14 @@ impl<'a> ColocatedSet<'a> {
         None
     }
 
-    /// The condition that the move waits for, such as the end of a temporary child.
+    /// What must happen before the colocated processes can move to one node, such as the end of a temporary child.
     pub fn awaits(&self) -> Option<&str> {
         self.awaits.as_deref()
     }
 }
 
 /// The processes that restart if the runs in `ending` end. `ending` must be in start order, because only the first run
-/// of each group is checked. Its restart includes those of the later members.
+/// of each group is checked. A group restart for that run also covers all later members of the group.
 pub(crate) fn taken_along<'p>(cluster: &Cluster, ending: impl Iterator<Item = &'p Path>) -> BTreeSet<Path> {
     let mut groups = BTreeSet::new();
     let first = ending.filter(|path| groups.insert(path.parent()));

@@ -11,10 +11,11 @@ use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervi
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-/// The longest queue whose entries get a timer each when they are held back. A longer queue is paused as a whole.
+/// To delay a placement queue of up to this length, each entry gets a timer. A longer queue is paused as a whole.
 const HELD_BACK_ONE_BY_ONE: usize = 1_000;
 
-/// If more children of one tree begin to wait at once, they share one event instead of getting one each.
+/// If more than this many children of one tree begin to wait for a node at once, they share one event instead of
+/// getting one each.
 const ANNOUNCED_ONE_BY_ONE: usize = 8;
 
 impl Transition<'_> {
@@ -25,7 +26,8 @@ impl Transition<'_> {
         self.process(path).phase = ProcessPhase::Pending(pending);
     }
 
-    /// Appends a child or a restarting group to the placement queue. The caller must store the result in the member.
+    /// Appends a child or a restarting group to the placement queue. The returned `Pending` must be stored in the phase
+    /// of that child or group.
     pub fn enqueue(&mut self, path: &Path, not_before: Duration) -> Pending {
         let order = self.cluster.head.next_order;
         self.cluster.records().head.next_order += 1;
@@ -46,7 +48,7 @@ impl Transition<'_> {
         self.cluster.records().timers.remove(&(pending.not_before, path.clone()));
     }
 
-    /// Stops offering free slots to the placement queue for this time.
+    /// Pauses the placement queue for `time`. Free slots are not offered to waiting children meanwhile.
     pub fn pause_queue(&mut self, time: Duration) {
         let until = self.now().saturating_add(time);
         self.cluster.records().placement.pause(until);
@@ -75,7 +77,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Delays the placement of all queued children and groups that are due now by this time.
+    /// Delays by `time` the placement of all queued children and groups that could be placed now.
     pub fn hold_back_what_waits(&mut self, time: Duration) {
         let (now, until) = (self.now(), self.now().saturating_add(time));
         let mut held = self.cluster.placement.waiting().clone();
@@ -98,9 +100,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Adds events for the children and groups that began to wait during this command. A changed reason adds no event.
-    /// Otherwise each change of a node would add one for every waiting child, and push all other events out of the
-    /// event log.
+    /// Adds events for the children and groups that began to wait for a node during this command. There is no event if
+    /// only the reason for a wait has changed. Otherwise each change of a node would add an event for every waiting
+    /// child, and push all other events out of the event log.
     pub fn announce_waiting(&mut self) {
         let Some(waiting) = self.agenda.take_announcements() else { return };
         let mut of_trees: BTreeMap<TreeName, Vec<(Path, String)>> = BTreeMap::new();

@@ -42,8 +42,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Reserves the slots of an ended run only if its node is drained, so that the child can restart there if no other
-    /// node fits. The nodes of colocated siblings are ignored, because the siblings may return too.
+    /// If the node of an ended run is drained, this reserves slots there, so that the child can restart there if no
+    /// other node fits. It does not check where colocated siblings are, because they may return to that node too.
     pub fn reserve_on_drained_node(&mut self, path: &Path, run: &Run) {
         let is_needed = is_drained(&self.cluster, &run.node) && !has_reservation(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
@@ -78,8 +78,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Works like [`Self::release_reservations_below`], but keeps reservations on drained nodes, because the member may
-    /// start again.
+    /// Releases the reservations of a member and of all members below it, except those on drained nodes. If the member
+    /// starts again and no other node fits, its processes need those to return to their drained nodes.
     pub fn release_new_reservations_below(&mut self, path: &Path) {
         for below in reserved_below(&self.cluster, path) {
             if !has_drained_reservation(&self.cluster, &below) {
@@ -99,8 +99,8 @@ impl Transition<'_> {
     /// nodes cannot take them all, the processes from drained nodes return there, so that a drain never keeps a group
     /// down.
     ///
-    /// The error explains what is missing. The processes then keep only their reservations on drained nodes, which no
-    /// other child could use.
+    /// If the group does not fit, the error explains what is missing. Its processes then lose their reservations,
+    /// except those on drained nodes, whose slots no other child could use anyway.
     pub fn reserve_for_group(&mut self, group: &Path) -> Result<(), String> {
         let starting = processes_to_start(&self.cluster, group);
         let waiting = waiting_for(&self.cluster, group);
@@ -120,7 +120,8 @@ impl Transition<'_> {
         if found.is_ok() {
             self.count_work(starting.len() * CHILD);
         } else {
-            // Only the starting members lose their reservations. Other members of the group may hold one for a move.
+            // The group does not fit, so give up the reservations of the starting processes, except earlier ones on
+            // drained nodes. Other members of the group are left alone, because they may hold one for a move.
             for path in &starting {
                 let place = self.cluster.process(path).and_then(|process| process.reservation.clone());
                 match (place, former.get(path)) {
@@ -133,8 +134,8 @@ impl Transition<'_> {
         found
     }
 
-    /// Undoes a reservation that was just made, and restores the `former` one. The freed slots need no offer, because
-    /// no child was refused in between.
+    /// Undoes a reservation that was just made, and restores the `former` one. The freed slots are not offered to
+    /// waiting children, because none of those was tried while the slots were taken.
     pub fn restore_reservation(&mut self, path: &Path, former: Option<&Reservation>) {
         self.take_reservation(path);
         if let Some(Reservation { node, session, .. }) = former {
@@ -145,7 +146,7 @@ impl Transition<'_> {
     /// Makes new reservations for all these children. Those that fit the fewest nodes choose first, and among equals
     /// those that need the most slots.
     ///
-    /// The error explains what is missing. All reservations are then as before.
+    /// If a child does not fit, the error explains what is missing, and all reservations are as before the call.
     pub fn reserve_all(&mut self, paths: Vec<Path>) -> Result<(), String> {
         self.reserve_all_by(paths, |change, path| choose(change.view(), path))
     }
@@ -167,7 +168,8 @@ impl Transition<'_> {
                     kept.push(path);
                 }
                 Err(reason) => {
-                    // The undone reservations need no offer of free slots, because no child was refused in between.
+                    // Roll back. The freed slots need not be offered to waiting children, because none of those was
+                    // tried while the slots were taken.
                     kept.iter().for_each(|path| drop(self.take_reservation(path)));
                     former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
@@ -177,9 +179,9 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// The fallback if the other nodes cannot take a whole group. Members with a reservation on a drained node keep it.
-    /// The rest get a reservation elsewhere, or on a drained node to which a process in `starting` or `waiting`
-    /// returns.
+    /// Reserves slots for a group that does not fit entirely on undrained nodes. Members with a reservation on a
+    /// drained node keep it. Each other member gets a reservation on an undrained node, or on a drained node where a
+    /// process in `starting` or `waiting` has one.
     fn go_back(&mut self, starting: &[Path], waiting: &[Path]) -> Result<(), String> {
         let back: Vec<Path> = starting.iter().chain(waiting).cloned().collect();
         let without = |change: &Self| {
@@ -195,7 +197,8 @@ impl Transition<'_> {
                 .or_else(|reason| beside_its_group(change.view(), path, &back).ok_or(reason))
         };
         self.reserve_all_by(without(self), pick)?;
-        // If a child got a node that is not drained, its colocated siblings must follow it there.
+        // Make a second round. If a child just got an undrained node, its colocated siblings can no longer use their
+        // reservations on a drained node, and need new ones beside that child.
         self.reserve_all_by(without(self), pick)
     }
 }

@@ -9,9 +9,9 @@ use crate::state::intensity::pseudo_random;
 
 /// The number of children that start without a delay after one node loss.
 const FREE_STARTS: usize = 50;
-/// The interval between delayed starts in the whole cluster, which allows 50 a second.
+/// The interval between rate-limited starts after a node loss. It allows 50 a second in the whole cluster.
 const START_INTERVAL: Duration = Duration::from_millis(20);
-/// The largest random delay before the first delayed start.
+/// The largest random delay, in milliseconds, before the first rate-limited start after a node loss.
 const START_JITTER_MS: u64 = 1_000;
 
 /// The delays for the first `count` starts after a node loss.
@@ -26,7 +26,8 @@ pub(crate) fn start_delays(head: &mut Head, count: usize) -> Vec<Duration> {
     start_delays
 }
 
-/// The delays for `count` more starts after a node loss whose undelayed starts are used up.
+/// The delays for `count` more starts after a node loss, once the first `FREE_STARTS` have gone without a delay. Each
+/// start comes `START_INTERVAL` after the previous one.
 pub(crate) fn further_start_delays(head: &mut Head, count: usize) -> Vec<Duration> {
     let next = |_| {
         head.rate_limited_until = head.rate_limited_until.max(head.now).saturating_add(START_INTERVAL);
@@ -35,7 +36,8 @@ pub(crate) fn further_start_delays(head: &mut Head, count: usize) -> Vec<Duratio
     (0..count).map(next).collect()
 }
 
-/// The delays for the children of a starting supervisor. Restarting a supervisor must not bypass an active rate limit.
+/// The start delays for the children of a starting supervisor. They are zero unless starts are still rate-limited after
+/// a node loss, because restarting a supervisor must not bypass that limit.
 pub(crate) fn start_delays_below_supervisor(head: &mut Head, count: usize) -> Vec<Duration> {
     if head.rate_limited_until > head.now { start_delays(head, count) } else { vec![Duration::ZERO; count] }
 }

@@ -6,7 +6,8 @@ use pando_protocol::session::NodeRole;
 use crate::state::cluster::{Cluster, Node, Process};
 use crate::state::queries::used;
 
-/// If the child is a suspect, this narrows `nodes` to those whose loss would prove the most and harm the least.
+/// If the child is suspected of taking nodes down, this narrows `nodes` to the best ones for testing that suspicion. It
+/// prefers nodes without other suspected children, nodes not tested yet, emptier nodes, and nodes that are no voters.
 pub(super) fn best_for_trial<'c>(
     cluster: &Cluster,
     path: &Path,
@@ -19,7 +20,8 @@ pub(super) fn best_for_trial<'c>(
     let (tried, lost) = (evidence.nodes_of_trials(), evidence.nodes());
     let rank = |(name, node): &(&NodeName, &Node)| {
         let suspects = taken.iter().filter(|other| *other == name).count();
-        // Two broken machines can pass a child back and forth, so further trials prefer a third one.
+        // Prefer a node that was not lost under this child before. Otherwise the child could alternate between two
+        // broken machines, and be blamed for their failures.
         let proves_little = (tried.contains(name), evidence.trials > 0 && lost.contains(name));
         (process.refused_by.contains(*name), suspects, proves_little, used(node), node.role == NodeRole::Voter)
     };

@@ -1,7 +1,8 @@
 //! Offers free slots to the waiting children and groups, and stores why the others still wait.
 //!
-//! From rules version 3 on, only the entries whose placement request can be met are tried (see `state/index.rs`). The
-//! reason stored with a waiting child may therefore be outdated, and reports compute the current one.
+//! From rules version 3 on, a waiting child or group is tried only if an index shows that enough slots may be free (see
+//! `state/index.rs`). The reason stored with a waiting child is updated only by a try, so it may be outdated. Reports
+//! therefore compute the current reason.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +45,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Pauses the queue until the next step if this step has reached its work limit. Returns whether it has.
+    /// Pauses the placement queue briefly if this log entry has used up its allowance of work, so that other commands
+    /// get a turn. Returns whether it paused the queue.
     fn pause_if_step_is_over(&mut self) -> bool {
         let is_over = self.is_step_over() && self.cluster.follows(RULES_4);
         if is_over {
@@ -53,8 +55,8 @@ impl Transition<'_> {
         is_over
     }
 
-    /// Offers the free slots to all waiting children and groups. Returns whether moves may be tried too, which is false
-    /// if the queue is paused or the step reaches its work limit.
+    /// Offers the free slots to all waiting children and groups. Returns whether running children may be moved into the
+    /// remaining slots. That is false if the queue is paused, or if this log entry has used up its allowance of work.
     pub fn offer_free_slots(&mut self) -> bool {
         if !self.cluster.follows(RULES_3) {
             self.try_each();
@@ -106,8 +108,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Reserves slots on a lost node that is back, for its own children that the start rate limit still delays.
-    /// Otherwise other waiting children would take all its slots first.
+    /// If a lost node returns, this reserves slots on it for the children that it lost and that still wait for their
+    /// rate-limited restart. Otherwise other waiting children would take all its slots first.
     pub fn reserve_for_delayed<'a>(&mut self, node: &NodeName, delayed: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
         if !self.cluster.follows(RULES_3)
@@ -130,8 +132,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Tries to place every waiting child and group. Rules before version 3 need this, because they store the current
-    /// reason with each.
+    /// Tries to place every waiting child and group whose delay is over. Rules before version 3 do this, because each
+    /// try also updates the stored reason why that child or group waits.
     fn try_each(&mut self) {
         for (_, path) in self.cluster.placement.waiting().clone() {
             if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= self.now()) {
@@ -141,8 +143,8 @@ impl Transition<'_> {
     }
 }
 
-/// The starting groups that have a member with a reservation on a drained node. Their other members may use that node
-/// too, which their placement requests do not express.
+/// The starting groups that have a member with a reservation on a drained node. Their other members may start on that
+/// node too. The placement index ignores the slots of drained nodes, so these groups must be tried regardless of it.
 fn starting_with_drained_reservations(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
     let groups = drained_reservations(cluster).filter_map(|path| upwards(path).filter(is_starting).last());

@@ -17,7 +17,8 @@ use crate::state::subtree::{entries_within, upwards};
 use crate::state::turns::update_policy;
 use crate::tree::revert::spec_to_restore;
 
-/// The default of `ready.within`. The default timeout of a wait already allows for a start that takes this long.
+/// The default of `ready.within`, the time that a child has to become ready. Only a longer setting extends the timeout
+/// with which a client waits for a deployment.
 const USUAL_START: Duration = Duration::from_secs(10);
 
 /// Returns the spec of a tree with this number, or its current spec. It fails if there is no such tree or spec.
@@ -60,8 +61,8 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
     Some(deployment)
 }
 
-/// The extra time that a wait must allow for job timeouts, slow starts and `healthy_for`. The times are added up,
-/// because children may start one after the other.
+/// The extra time that a client should wait for the deployment of this spec, to allow for job timeouts, slow starts and
+/// `healthy_for`. The times are added up, because children may start one after the other.
 fn allowance(spec: &TreeSpec) -> Duration {
     let of_children = spec.children().into_iter().filter_map(|(_, child)| {
         let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };

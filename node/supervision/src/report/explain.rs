@@ -68,8 +68,8 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChai
     }
     let own_and_below = entries_within(&cluster.members, path);
     let endings = own_and_below.flat_map(|(at, member)| member.history.iter().map(move |entry| (at, entry)));
-    // Among entries with the same time, the outermost member's wins, because an escalation includes the crash that
-    // caused it.
+    // Pick the newest ending, but rank last the children that were only stopped for a group restart. If times are
+    // equal, pick the outermost member, because the cause of an escalation includes the crash that led to it.
     let newest = endings.max_by_key(|(at, entry)| {
         let tells = *at == path || !is_for_its_group(&entry.cause);
         (tells, entry.last, std::cmp::Reverse(at.depth()))
@@ -99,10 +99,12 @@ fn has_failed(member: &Member) -> bool {
 
 fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause> {
     if (member.is_down() && !has_failed(member)) || cluster.is_job(path) {
-        // A member that is down cannot crash, and its window is emptied when it starts again.
+        // List no crashes for a job or for a member that is down. The crashes that count against the budget of a member
+        // that is down are forgotten when it starts again.
         return Vec::new();
     }
-    // Until a failed supervisor starts again, its window is shown as it was at the crash that spent the budget.
+    // For a failed supervisor, list the crashes that counted against its budget at the moment when it failed. Otherwise
+    // they would age out of the report while it is still down.
     let fatal = cluster.supervisor(path).filter(|own| !own.is_up()).and_then(|own| own.window.crashes.back());
     let fatal = fatal.filter(|crash| member.last_cause().and_then(CauseChain::innermost) == crash.cause.innermost());
     let now = fatal.map_or(cluster.head.now, |crash| crash.at);

@@ -57,7 +57,7 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if !goes_on(cluster, &row.path) {
         return;
     }
-    // A running job keeps its old spec, but the newest spec decides whether it counts as a cron job here.
+    // A running job keeps its old spec. Treat it as a cron job only if it also has a schedule in the newest spec.
     if !cluster.stays_cron_job(&row.path) {
         if process.has_finished() && has_succeeded(member) {
             (row.alive, row.configured, row.verdict) = (1, 1, Verdict::Healthy);

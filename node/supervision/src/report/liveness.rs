@@ -35,7 +35,8 @@ pub(super) fn awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<Strin
     Some(format!("it fails its liveness check, but only one worker restarts at a time: now {first}"))
 }
 
-/// The addition to `explain` for a pool with several unhealthy workers, and for each of its workers.
+/// If several workers of a pool fail their liveness check, returns a clause that says how many. `pando explain` appends
+/// it for the pool and for each of its workers.
 pub(super) fn of_pool(cluster: &Cluster, path: &Path) -> Option<String> {
     let at = if cluster.process(path).is_some() { path.parent()? } else { path.clone() };
     let pool = cluster.supervisor(&at)?;

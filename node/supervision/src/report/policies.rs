@@ -45,7 +45,8 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
     })
 }
 
-/// The unavailable worker that holds up an update while no process of that update is on trial.
+/// The unavailable worker that must become healthy before a rolling update can replace the next process. It is `None`
+/// while the update still waits for a process with the new version to stay healthy for long enough.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
     let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
     busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once).first().map(|worker| (*worker).clone())
@@ -92,7 +93,7 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
     Some(format!("{version}{scope}: {}{}", update_progress(cluster, scope)?, advice.unwrap_or_default()))
 }
 
-/// Describes why a run still waits in the queue of a dependency.
+/// Describes why a run with dependencies has not started yet, for example because a dependency is not ready.
 pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
     let (not_before, at) = cluster.dependency_waits.waiting().get(path)?;
     let wait = cluster.dependency_waits.by_dependency().get(at)?;

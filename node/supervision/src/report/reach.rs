@@ -12,8 +12,8 @@ use crate::state::queries::{is_temporary, runs_on};
 pub fn of_drain(cluster: &Cluster, node: &NodeName) -> Vec<Path> {
     let mut runs = cluster.nodes.get(node).map(|node| runs_on(node)).unwrap_or_default();
     runs.retain(|path| !cluster.is_job(path)); // A job finishes where it runs.
-    // A group restart for an early member covers all that a restart for a later one does. In this order, each group is
-    // walked only once.
+    // Sort outer groups and early members first. A group restart for an early member includes all later members, so the
+    // loop below can skip those, and walks each group only once.
     runs.sort_by_cached_key(|path| (path.depth(), position(cluster, path)));
     let mut reached = BTreeSet::new();
     for path in runs {

@@ -15,13 +15,13 @@ pub fn declared(cluster: &Cluster) -> impl Iterator<Item = &ServiceRoute> {
     cluster.index.ports.services()
 }
 
-/// Whether the service on this port has terms, such as a list of allowed clients. Only a node that supports such terms
-/// may serve the port.
+/// Whether the service on this port has extra settings that nodes must apply, such as a list of allowed clients. A node
+/// that is too old to know these settings must not serve the port.
 pub fn has_binding_terms(cluster: &Cluster, port: u16) -> bool {
     cluster.index.ports.terms().any(|(other, _)| *other == port)
 }
 
-/// The [`routes`], together with the terms on which each service is served.
+/// The [`routes`] of all services, together with each service's settings for clients, such as who may connect.
 pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
     let mut table = RoutingTable::new(routes(cluster, index));
     table.terms = cluster.index.ports.terms().cloned().collect();
@@ -31,7 +31,8 @@ pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
             let Body::Process(Process { phase: ProcessPhase::Assigned(run), spec, .. }) = &member.body else {
                 continue;
             };
-            // During a rolling update, an old worker may still expect the PROXY protocol header.
+            // Check each worker's own spec, because during a rolling update an old worker may still expect the PROXY
+            // protocol header although the new spec has dropped it.
             if spec.proxy_protocol.is_some() {
                 table.terms.entry(port).or_default().needs_client_address = true;
             }
@@ -63,8 +64,8 @@ fn stop_time(run: &Run, spec: &ProcessSpec) -> Duration {
     }
 }
 
-/// The routes of all services. `index` is the log index of the state. This visits the workers of all services, and no
-/// other member.
+/// The routes of all services, which tell nodes where the workers run. `index` is the position in the Raft log that
+/// `cluster` reflects. This visits the workers of all services, and no other member.
 pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
     let mut services: Vec<ServiceRoute> = declared(cluster).cloned().collect();
     if services.is_empty() {
@@ -78,8 +79,8 @@ pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
             Body::Process(_) | Body::Supervisor(_) => None,
         });
         let (sound, doubtful): (Vec<_>, Vec<_>) = runs.filter(|run| is_up(run)).partition(|run| is_sound(cluster, run));
-        // If no worker is healthy, the others get the connections, because a worker that fails its check may still
-        // answer.
+        // Route to the healthy workers. If there are none, use those that fail a check or are unreachable, because they
+        // may still answer.
         let runs = if sound.is_empty() { doubtful } else { sound };
         service.workers = runs.iter().filter_map(|run| Some((run.incarnation, *positions.get(&run.node)?))).collect();
     }

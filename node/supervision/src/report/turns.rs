@@ -94,7 +94,8 @@ pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<I
     within(cluster.index.turns.restarts(), top).chain(within(cluster.index.turns.moves(), top))
 }
 
-/// A run or spare worker at or below `top` that shows that a restart or move has not finished. A drain does not count.
+/// A run or extra worker at or below `top` that shows that an operator's restart or move has not finished. An extra
+/// worker is one that a pool has only during such work. Moves off a drained node do not count.
 pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
     let turns = &cluster.index.turns;
     let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());

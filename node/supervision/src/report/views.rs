@@ -88,7 +88,8 @@ fn add_below(
     if detail == Detail::Rows {
         rows.reserve(supervisor.children.len());
     }
-    // Thousands of siblings may wait for a node for the same reason. They copy the row of the first such sibling.
+    // Thousands of siblings may wait for a node for the same reason. Remember the row of one such sibling in `model`,
+    // so that the following ones can copy it instead of computing their own.
     let mut model: Option<(PlacementWait<'_>, usize)> = None;
     let workers = workers(cluster, &rows[own].path, supervisor.children.len());
     for id in supervisor.children.iter() {
@@ -168,7 +169,8 @@ impl<'a> PlacementWait<'a> {
             && spec.job.is_none()
             && !spec.on_every_node;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
-        // From version 3 on, the report computes the reason, so the stored text does not matter.
+        // From rules version 3 on, reports compute the reason for a wait afresh. So leave the stored reason out of the
+        // comparison between siblings.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
         Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
     }
@@ -189,8 +191,8 @@ impl SubtreeTotals {
         self.alive += row.alive;
         self.configured += row.configured;
         self.rate += restart_rate;
-        // A child that is down on purpose does not affect its supervisor's verdict. A failed child only makes it
-        // `Short`.
+        // Keep the worst verdict among the children, but skip stopped, quarantined and failed ones. A failed child
+        // still counts as not ready, which makes its supervisor `Short`.
         if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined | Verdict::Failed) {
             self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
         }

@@ -35,7 +35,8 @@ pub(crate) struct WaitReasons {
     pub reasons: Reasons,
     /// For each colocated supervisor, why each node cannot take its children.
     together: BTreeMap<Path, BTreeMap<NodeName, String>>,
-    /// For each supervisor whose children move together, what holds up the move if a single run would fit elsewhere.
+    /// For each supervisor whose children must leave a drained node together, why they cannot. This reason is shown for
+    /// each child that would fit on another node by itself.
     others: BTreeMap<Path, String>,
     /// The child that each supervisor is stopping now.
     going_down: BTreeMap<Path, Option<Path>>,
@@ -86,7 +87,8 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
     Some(format!("room to leave {}, which is drained: {reason}", run.node))
 }
 
-/// Describes what holds up the children that must move together with a run that would fit on another node by itself.
+/// Describes why a run that would fit on another node by itself cannot leave its drained node. The reason lies with the
+/// children that must move together with it.
 fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
     let MovePlan { mut needing, unstarted, leaving } = moving_with(cluster, path);
     let obstacle = |with: &Path| own_obstacle(cluster, with).or_else(|| awaited_files(cluster, with));
@@ -126,8 +128,9 @@ pub(crate) struct Reasons {
 }
 
 impl Reasons {
-    /// Why the member at `path`, or the group that it starts with, cannot be placed now. `stored` is the reason in the
-    /// state, which is returned during a delay and before version 3.
+    /// Why the member at `path`, or the group that it starts with, cannot be placed now. `stored` is the reason that
+    /// was last recorded in the state. It is returned unchanged if the member still waits for a delay to end, or if the
+    /// cluster follows rules older than version 3.
     pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
         let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
         let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
@@ -208,13 +211,14 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     }
 }
 
-/// The placement request that a member waits on: its own, or its group's if the member starts with that group.
+/// The entry in the placement queue that a member waits on: its own, or its group's if it starts with that group.
 pub(crate) fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
     let with_group = || path.parent().filter(|_| is_startable(cluster, path)).and_then(|at| cluster.pending_at(&at));
     cluster.pending_at(path).or_else(with_group)
 }
 
-/// The removed process that an added member waits for, if nothing else keeps that member down.
+/// A member that a new spec adds starts only after the members that it removes have ended. This returns the removed
+/// process that the member at `path` still waits for, if nothing else keeps that member down.
 pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
     cluster.awaited_removal(path).filter(|_| is_startable(cluster, path)).filter(|_| {
         is_meant_to_run(cluster, path)
@@ -222,7 +226,8 @@ pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
     })
 }
 
-/// What a member waits for if its turn to start has not come.
+/// Describes why a member that is down may not start yet: a removed child must end first, its group is still stopping,
+/// or an earlier member of its group is not ready.
 pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
     if let Some(removed) = awaited(cluster, path) {
         let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));

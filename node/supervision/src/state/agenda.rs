@@ -1,15 +1,18 @@
-//! The follow-up work of one command. Rules add to the agenda, and `follow_ups.rs` works it off.
+//! The agenda lists the follow-up work of one command, such as placing children after slots were freed. The code that
+//! changes the state adds to this list, and `follow_ups.rs` does the work before the command ends.
 //!
-//! A rule can change a member, a node, a tree or a mailbox only through an accessor of [`Transition`] or `Mail`. From version 8 on,
-//! these accessors add the work that can follow from such a change, so a new rule for a command or a timer need not. The placement
-//! queue and the rolling updates belong to `placement` and `tree`, whose functions add their work.
+//! A rule can change a member, a node, a tree or a mailbox only through an accessor of [`Transition`] or `Mail`. From
+//! rules version 8 on, these accessors add the work that can follow from such a change. So a new rule for a command or
+//! a timer need not add it. The placement queue and the rolling updates are changed through functions of the modules
+//! `placement` and `tree`, which add their own work.
 //!
 //! A rule calls [`Agenda::add`] itself in two cases:
 //!
 //! - It also serves version 7 or earlier. Those versions add less work, and their logs must replay unchanged.
 //! - It runs as follow-up work. The accessors add only index updates then, or the steps would wake each other forever.
 //!
-//! The random sequences check both cases with `check::after_reviewing_everything`.
+//! The tests with random command sequences find work that was forgotten in either case. They schedule all possible work
+//! with `check::after_reviewing_everything`, and require that it changes nothing.
 //!
 //! [`Transition`]: crate::state::transition::Transition
 
@@ -22,49 +25,53 @@ use pando_protocol::ids::Path;
 
 use crate::state::subtree::upwards;
 
-/// Work that must be done before a command ends. Adding the same work twice has no further effect, except for charges.
+/// Work that must be done before a command ends. Adding the same work twice has no further effect, except for
+/// `NamePayer` and `ChargeLate`.
 pub(crate) enum FollowUp {
     /// Add and remove the children with `count = "every_node"`, so that they match the nodes.
     MatchNodes,
-    /// Start the postponed members of the tree with this root, if its last removed member has ended.
+    /// Start the members that a new spec added to the tree with this root, if all members that it removed have ended.
     StartPostponed(Path),
     /// Place the child or group that has this position in the placement queue.
     Place(u64, Path),
     /// Move all children of this colocated supervisor to a node that can take them all.
     Gather(Path),
-    /// Gather this supervisor as soon as a child below it is assigned.
+    /// Like `Gather`, but wait until a child below this colocated supervisor is assigned to a node.
     GatherAfterAssignment(Path),
     /// Offer the free slots to everything that waits to start or to move.
     OfferFreeSlots,
-    /// Take the next step of the groups and the pool above this member.
+    /// Check whether the groups and the pool above this changed member can go on, for example by starting the next
+    /// child.
     ReviewMember(Path),
-    /// Let this pool or child, or the pool of this worker, take its next turn.
+    /// Continue the planned restarts and moves of this pool or child, or of the pool that this worker belongs to.
     OfferTurn(Path),
-    /// Take the next step of the rolling update and the dependency waits that involve this member.
+    /// Continue the rolling update that covers this member, and the starts that wait for it or for its dependencies.
     AdvanceWaits(Path),
     /// Report that this child or group has begun to wait for a node.
     AnnounceWait(Path),
     /// Deliver the messages of this mailbox, and set its timer.
     Deliver(Path),
-    /// Before version 7: write the payer of earlier crashes into a worker's history.
+    /// Record in a worker's history which message or budget was charged for its earlier crashes, once that is decided.
+    /// Only rules before version 7 use this.
     NamePayer(DeferredCharge),
     /// Before version 4: charge a restart budget for an earlier crash of this worker.
     ChargeLate(Path, Arc<CauseChain>),
 }
 
-/// Says who is charged for earlier crashes of a worker. It applies to the history entries that name `pending` as their payer.
+/// The late decision on which message or budget is charged for earlier crashes of a worker. It updates the worker's
+/// history entries whose `payer` text equals `pending`.
 pub(crate) struct DeferredCharge {
     pub worker: Path,
     pub pending: String,
-    /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
+    /// Whether a restart budget is charged. If so, `text` gives the reason. Otherwise `text` names what is charged.
     pub is_for_budget: bool,
     pub text: String,
 }
 
-/// The work that is left. Each kind of [`FollowUp`] has one field.
+/// The follow-up work that the current command still has to do. Each kind of [`FollowUp`] has one field.
 #[derive(Default)]
 pub(crate) struct Agenda {
-    /// Whether the accessors add all work that can follow from a change.
+    /// Whether each change to a member, node or mailbox automatically adds all work that can follow from it.
     is_automatic: bool,
     match_nodes: bool,
     start_postponed: BTreeSet<Path>,
@@ -132,7 +139,8 @@ impl Agenda {
         }
     }
 
-    /// A child got a node, so the supervisors above it that waited for this can be gathered.
+    /// Schedules a `Gather`, the move of colocated children to one node, for each supervisor above `child` that had
+    /// postponed it until one of its children got a node.
     pub fn child_assigned(&mut self, child: &Path) {
         if !self.gather_after_assignment.is_empty() {
             self.gather.extend(upwards(child).filter(|above| self.gather_after_assignment.remove(above)));
@@ -142,7 +150,8 @@ impl Agenda {
 
 /// Working it off.
 impl Agenda {
-    /// From now on, the accessors add no work on their own.
+    /// Marks the start of the follow-up work. From now on, changes to the state add no work automatically, because the
+    /// kinds of work would otherwise trigger each other forever.
     pub fn begin_working_off(&mut self) {
         self.is_automatic = false;
     }
@@ -181,7 +190,8 @@ impl Agenda {
         take(&mut self.offer_free_slots)
     }
 
-    /// The next member to review. A member comes before the supervisors above it.
+    /// Takes the next changed member whose groups and pool must be checked. A member comes before the supervisors above
+    /// it.
     pub fn next_review(&mut self) -> Option<Path> {
         self.review.pop_last()
     }

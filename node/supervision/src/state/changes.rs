@@ -1,4 +1,5 @@
-//! The only ways in which a rule can change members, nodes and trees. Each one also records the work that follows.
+//! The only ways in which the state machine can change members, nodes and trees. Each accessor also schedules the work
+//! that follows from the change, such as offering freed slots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +18,14 @@ use crate::versions::{RULES_6, RULES_8};
 
 /// Members.
 impl Transition<'_> {
-    /// The member at `path`, for a change. This panics if there is none, and the caller of `apply` then restores the state.
+    /// Mutable access to the member at `path`. This panics if there is none. The voter then catches the panic, and
+    /// restores the state from before the command.
     pub fn member(&mut self, path: &Path) -> &mut Member {
         count_visit();
         self.reindex(path);
         self.agenda.member_changed(path);
-        // On a node that is down or drained, such a child stays only while it runs, or while an operator has stopped it.
+        // A child with `count = "every_node"` whose node is down or drained is removed once it neither runs nor is
+        // stopped by an operator. This change may cause that, so compare such children with the nodes again.
         if self.is_on_every_node(path) && !self.is_named_after_open_node(path) {
             self.agenda.node_changed();
         }
@@ -48,7 +51,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Works like [`Self::member`], but has the member reviewed under every version, and also during follow-up work.
+    /// Works like [`Self::member`], but always schedules a check of the groups and the pool above the member. `member`
+    /// does that only from rules version 8 on, and never during follow-up work.
     pub fn member_for_review(&mut self, path: &Path) -> &mut Member {
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         self.member(path)
@@ -111,7 +115,7 @@ impl Transition<'_> {
         }
     }
 
-    /// The outage settings of the run at `path`, for a change.
+    /// Mutable access to the `on_disconnect` state of the run at `path`, if it uses `"continue"` or `stop_after`.
     pub fn outage(&mut self, path: &Path) -> Option<&mut RunOutage> {
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return None };
         run.outage.as_deref_mut()
@@ -126,7 +130,7 @@ impl Transition<'_> {
         self.cluster.0.timers.extend(at.map(|at| (at, path.clone())));
     }
 
-    /// Sets the part of a process in a rolling update, and lets that update take its next step.
+    /// Records the progress of one process in a rolling update, and schedules the next step of that update.
     pub fn set_replacement(&mut self, path: &Path, replacement: Replacement) {
         self.cluster.0.rollouts.set_process(path, replacement);
         self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
@@ -157,7 +161,8 @@ impl Transition<'_> {
         self.cluster.0.nodes.remove(name);
     }
 
-    /// Sets the version of a node and the limits that it can enforce. Returns whether either has changed.
+    /// Sets the newest rules version that a node supports, and the resource limits that it can enforce. Returns whether
+    /// either has changed.
     pub fn set_abilities(&mut self, name: &NodeName, rules: u32, enforces: Option<Arc<Enforcement>>) -> bool {
         let Some(node) = self.cluster.0.nodes.get_mut(name).map(Arc::make_mut) else { return false };
         let is_new = node.rules != rules || node.enforces != enforces;
@@ -172,13 +177,14 @@ impl Transition<'_> {
         is_new
     }
 
-    /// A session, for a change. This adds no work, because every message changes a session. A rule that changes the slots or the
-    /// runs of a session also changes a member, and a rule that ends a session also changes its node.
+    /// Mutable access to a session. Unlike the other accessors, this schedules no follow-up work, because every
+    /// delivery of a message changes a session. No work is missed: code that changes a session's slots or runs also
+    /// changes a member, and code that ends a session also changes its node.
     pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
         self.cluster.0.session_mut(node, id)
     }
 
-    /// Notes that the desired runs of a session have changed, so that its runner gets them again.
+    /// Raises the revision of a session, so that the leader sends its node the new list of what should run there.
     pub fn touch(&mut self, node: &NodeName, id: SessionId) {
         if let Some(session) = self.session(node, id) {
             session.revision += 1;
@@ -188,7 +194,7 @@ impl Transition<'_> {
 
 /// Trees, and the state as a whole.
 impl Transition<'_> {
-    /// Makes this the spec of its tree. The caller adapts the members.
+    /// Stores `spec` as the current spec of its tree. This does not add, change or remove the tree's members.
     pub fn insert_tree(&mut self, spec: &Arc<TreeSpec>) {
         let Cluster { trees, index, .. } = self.cluster.0;
         let old = trees.insert(spec.name.clone(), spec.clone());
@@ -210,7 +216,8 @@ impl Transition<'_> {
         *self.cluster.0 = replace(std::mem::take(self.cluster.0));
         self.colocation.clear();
         self.agenda.add(FollowUp::OfferFreeSlots);
-        // Version 7 and earlier do nothing else. So they leave the pools on every node empty.
+        // Schedule all work that the new state may need. Rules before version 8 skip this, and so create no children
+        // for pools with `count = "every_node"`. That must stay so, because old logs must replay unchanged.
         if self.cluster.follows(RULES_8) {
             self.review_everything();
         }

@@ -15,8 +15,8 @@ use crate::state::cluster::{ClientRecord, Cluster};
 /// The maximum number of stored replies per client. Beyond it, the oldest reply is dropped.
 pub const REPLIES_KEPT: usize = 1_024;
 
-/// The maximum size of one client's stored replies. The newest reply always stays. The size is enough for the replies
-/// to seven batches that consist only of duplicate messages.
+/// The maximum total size of one client's stored replies, although the newest reply is always kept. It is enough for
+/// the replies to seven batches of sent messages, even if each reply lists every message as a duplicate.
 pub const REPLY_BYTES_KEPT: u64 = 1 << 20;
 
 /// The maximum size of the stored replies of all clients. Beyond it, the least recently seen clients lose all replies.
@@ -34,15 +34,18 @@ pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// The reply to a request that was applied before; `None` if the request is new.
 pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
     let too_late = Err(Rejection::TooLateToTell);
-    // A client numbers its requests from 1, so an unknown client with a higher number has been forgotten.
+    // A client numbers its requests from 1. If a client without a record sends a higher number, its record was dropped.
+    // The request may then have been applied before, so refuse it.
     let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
     let reply = record.replies.get(sequence).map(|reply| reply.as_ref().clone());
     reply.or((sequence < record.forgotten_below).then_some(too_late))
 }
 
-/// Stores a reply. Drops the client's replies below the sequence number `lowest`, and old replies beyond the limits.
+/// Stores the reply to a client's request. It drops the client's replies with a sequence number below `lowest`, and
+/// then old replies if the limits on their number or size are exceeded.
 pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
-    // Round down to seconds, so that a busy client moves in the sorted sets at most once a second.
+    // Round down to whole seconds. Clients are kept sorted by `last_seen`, so a busy client then has to be sorted in
+    // again at most once a second.
     let last_seen = Duration::from_secs(cluster.head.now.as_secs());
     let is_full = cluster.clients.len() >= CLIENTS_KEPT;
     if is_full
@@ -84,8 +87,8 @@ fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
     }
 }
 
-/// Changes the record of a client, and creates it if necessary. The sorted sets are updated only if the client's
-/// entries in them change.
+/// Changes the record of a client, and creates it if necessary. It also updates `client_ages` and `answered`, the two
+/// sets that order clients by the time of their last request.
 fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
     let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
     let entry = clients.entry(client);
@@ -96,9 +99,11 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     change(record);
     let after = (record.last_seen, !record.replies.is_empty());
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
-    // A new client goes from no replies to one reply, so it always passes this test.
+    // Update `client_ages` and `answered` only if the time of the last request or the presence of replies has changed.
+    // That includes every new client, because it has just got its first reply.
     if before != after {
-        // Usually every client has replies. Both sets are then equal, and one change serves both.
+        // Usually every client has stored replies, so `answered` equals `client_ages`. Then update only `client_ages`,
+        // and make `answered` a cheap clone of it.
         let are_equal = after.1 && answered.len() == client_ages.len();
         if are_equal {
             answered.clear();
@@ -139,7 +144,7 @@ fn take_client(cluster: &mut Cluster, client: ClientId) -> Option<Arc<ClientReco
 impl ClientRecord {
     fn forget_oldest_reply(&mut self) {
         let forgotten = self.replies.remove_first();
-        // Most clients have only one reply. The size is then zero, and the reply need not be measured again.
+        // Subtract the size of the dropped reply. If it was the only one, as is usual, skip measuring it and set 0.
         self.bytes = if self.replies.is_empty() { 0 } else { self.bytes - forgotten.map_or(0, |reply| weight(&reply)) };
     }
 
@@ -149,7 +154,7 @@ impl ClientRecord {
     }
 }
 
-/// The encoded size of a reply in a snapshot, which stores all replies to one client in one part.
+/// The encoded size of a reply in a snapshot, capped at the largest size of one snapshot record.
 pub fn weight(outcome: &Outcome) -> u64 {
     codec::encoded_length(outcome).map_or(SECTION_LIMIT, |bytes| bytes.min(SECTION_LIMIT)) as u64
 }

@@ -93,7 +93,7 @@ pub struct Cluster {
     /// A backup that is being restored.
     #[serde(skip)]
     pub restore: Option<Arc<UnfinishedRestore>>,
-    /// The sessions that are ending or shutting down, and whose runs need further steps.
+    /// The sessions that are ending or shutting down, and have too many runs to handle in one log entry.
     pub teardowns: Vec<SessionTeardown>,
     #[serde(skip)]
     pub(crate) index: Index,
@@ -114,16 +114,17 @@ pub struct Head {
     pub next_event: u64,
     /// The position that the next entry of the placement queue gets.
     pub next_order: u64,
-    /// The time of the last start that the start rate limit has scheduled after a node loss. Further limited starts
-    /// follow it.
+    /// After a large node loss, the restarts are spaced out. This is the time of the last restart that was scheduled in
+    /// this way, and the next one is scheduled after it.
     pub rate_limited_until: Duration,
-    /// The bytes in all mailboxes, which count against the cluster's limit.
+    /// The bytes in all mailboxes together, which count against the cluster-wide limit on the size of messages.
     pub mail_bytes: u64,
     /// The memory that all mailboxes use to remember the ids of done or purged messages.
     pub id_bytes: u64,
     /// The memory that all stored replies to clients use.
     pub reply_bytes: u64,
-    /// Mailboxes have reserved the message numbers up to this one.
+    /// The highest message number that any mailbox has reserved. Mailboxes reserve numbers in blocks, so that each
+    /// number is unique in the cluster.
     #[serde(default, with = "added::MessageNumbers")]
     pub message_numbers: u64,
     /// The last node losses, and the children that are suspected of causing losses.
@@ -134,7 +135,8 @@ pub struct Head {
     /// The id of the cluster. It never changes, and a backup does not contain it.
     #[serde(default, with = "added::StateClusterId")]
     pub cluster_id: Option<pando_protocol::ids::ClusterId>,
-    /// The revoked names. A certificate is refused if it was issued for that name at or before this wall-clock time.
+    /// For each name with revoked certificates, a wall-clock time. A certificate for that name is refused if it was
+    /// issued at or before that time.
     #[serde(default, with = "added::Revocations")]
     pub revoked: OrdMap<NodeName, u64>,
 }
@@ -178,8 +180,8 @@ pub struct Node {
     pub current: Option<SessionId>,
     /// Every session that is not known to be over: the current one, and older ones whose processes may still run.
     pub sessions: BTreeMap<SessionId, Session>,
-    /// Whether an operator has drained the node. It then gets no new runs, and its runs move away. This outlasts its
-    /// sessions.
+    /// Whether an operator has drained the node. It then gets no new runs, and its runs move away. The flag stays set
+    /// if the node restarts or gets a new session.
     pub drained: bool,
     /// The number of times that the node was lost.
     pub losses: u64,
@@ -187,7 +189,7 @@ pub struct Node {
     /// one.
     #[serde(default, with = "added::NodeRules")]
     pub rules: u32,
-    /// The limits that the node can enforce. It is `None` if the newest session has not reported them.
+    /// The resource limits that the node can enforce. It is `None` if the newest session has not reported them.
     #[serde(default, with = "added::NodeEnforces")]
     pub enforces: Option<Arc<Enforcement>>,
 }
@@ -199,7 +201,7 @@ pub struct Session {
     pub nonce: u64,
     /// The cluster time at which the session was granted.
     pub since: Duration,
-    /// The number of the last observation that was applied.
+    /// The sequence number of the node's last applied report in this session, such as the start or exit of a child.
     pub observed: u64,
     /// Whether the node has announced that it shuts down.
     pub leaving: bool,
@@ -209,11 +211,11 @@ pub struct Session {
     pub reserved: OrdSet<Path>,
     /// The slots that the runs and the reservations take together.
     pub used: u32,
-    /// A counter that rises with each change to the desired runs of this session.
+    /// A counter that rises whenever the list of incarnations that should run under this session changes.
     pub revision: u64,
-    /// Whether the lease has expired or the session is being torn down. The remaining runs are *unreachable*. The
-    /// leader no longer answers the session's beats. A later session of the same node process adopts the runs that
-    /// survived.
+    /// Whether the lease has expired or the session is being ended. The leader then no longer renews the lease, and the
+    /// remaining runs are *unreachable*. If the same node process gets a new session, the runs that survived move to
+    /// that one.
     pub silent: bool,
     /// The minimum time for which the lease had not been renewed when the session became silent.
     #[serde(default, with = "added::SessionSilence")]
@@ -257,7 +259,7 @@ impl Node {
         self.current.is_none() && self.sessions.values().any(|session| session.silent)
     }
 
-    /// The number of the node's sessions whose lease may still be valid. Silent sessions do not count.
+    /// The number of the node's sessions whose lease may still be valid. Expired and ending sessions do not count.
     pub fn leases(&self) -> usize {
         self.sessions.values().filter(|session| !session.silent).count()
     }
@@ -322,7 +324,8 @@ impl Cluster {
         self.nodes.get(node)?.sessions.get(&session)
     }
 
-    /// Whether the session of a run is silent, so that the cluster cannot know if the run is still alive.
+    /// Whether the session of a run has lost its lease or is being ended, so that the cluster cannot know if the run is
+    /// still alive.
     pub fn is_unreachable(&self, run: &Run) -> bool {
         self.session(&run.node, run.session).is_some_and(|session| session.silent)
     }

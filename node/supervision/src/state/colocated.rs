@@ -1,8 +1,8 @@
 //! Finds the nodes on which the children of a colocated supervisor run or have reservations.
 //!
-//! Placing a thousand children must not visit the same siblings a thousand times, so the result is cached for one
-//! command. A change to a process updates its entry, and a change to a supervisor or node clears the cache. The cache
-//! is not replicated.
+//! Placing a thousand children must not visit the same siblings a thousand times, so their nodes are cached for one
+//! command. A change to a process updates its cache entry, and a change to a supervisor or node clears the cache. The
+//! cache is not replicated.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::state::groups::colocated_by;
 use crate::state::queries::{has_its_last_run, is_drained, is_to_run, returns};
 use crate::state::subtree::within;
 
-/// The state, together with the cache of colocated children if the caller has one.
+/// Read access to the cluster state, with an optional cache of the nodes on which colocated children are.
 #[derive(Clone, Copy)]
 pub struct CachedView<'a> {
     pub(crate) cluster: &'a Cluster,
@@ -84,8 +84,9 @@ impl CachedCounts {
     }
 }
 
-/// The node that has all runs and reservations below `by`, in the usual case that there is one. This does not visit
-/// every member. If the result is `None`, the caller has to use [`Together`].
+/// The one undrained node that has all runs and reservations below the colocated supervisor `by`, which is the usual
+/// case. This is a shortcut that does not visit every member. If it returns `None`, only the full search of
+/// [`Together`] can tell where the children are.
 pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
     let mut found = None;
     // Colocated children never join others on a drained node.
@@ -110,9 +111,9 @@ pub(crate) struct Together {
     pub processes: Vec<(Path, Whereabouts)>,
     /// The position of each process in `processes`.
     pub at: BTreeMap<Path, usize>,
-    /// The positions of the processes that run on a node where they can stay.
+    /// The indexes in `processes` of those that run on an undrained node and are not about to leave it.
     pub running: BTreeSet<usize>,
-    /// The positions of the other processes that have a reservation on a node that is not drained.
+    /// The indexes in `processes` of those that are not in `running`, but have a reservation on an undrained node.
     pub reserved: BTreeSet<usize>,
 }
 
@@ -156,8 +157,8 @@ impl Together {
     }
 }
 
-/// The location of a process. `is_other` is false if this process is the one being placed. Its own reservation and its
-/// run on a drained node are then ignored.
+/// Finds the nodes on which a colocated process runs or has a reservation. `is_other` is false for the process that is
+/// being placed right now. Its own reservation and its run on a drained node are then ignored.
 pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whereabouts {
     let Some(process) = cluster.process(path) else { return Whereabouts::default() };
     let place = process.reservation.as_ref().map(|place| &place.node).filter(|_| is_other);

@@ -1,4 +1,4 @@
-//! Work that did not fit into one step, and that a later entry of the log continues.
+//! Work that is too much for one entry of the Raft log, and that a later entry continues.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use serde::{Deserialize, Serialize};
 
-/// The progress of a session that ends or shuts down. Each step handles some of its runs.
+/// The progress of handling the runs of a session that ends or shuts down. Each log entry handles only some of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionTeardown {
     /// The node of the session.
@@ -15,16 +15,16 @@ pub struct SessionTeardown {
     pub session: SessionId,
     /// What happens to the runs.
     pub kind: TeardownKind,
-    /// The path of the last run that was handled. The next step continues after it.
+    /// The path of the last run that was handled so far. The teardown continues after it in a later log entry.
     pub after: Option<Path>,
 }
 
 /// What happens to the runs of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TeardownKind {
-    /// The node shuts down, and the last run of each tree is asked to stop.
+    /// The node shuts down. In each tree, its run that is last in start order is asked to stop.
     ShuttingDown,
-    /// The lease ran out. All runs are lost, except those that become unreachable.
+    /// The lease ran out. All runs are lost, except those that `on_disconnect` lets go on, which become unreachable.
     LeaseExpired,
     /// All runs are lost, for this reason.
     Lost(String),
@@ -34,8 +34,8 @@ pub enum TeardownKind {
     NeverBegan,
 }
 
-/// The placement retry delay of large groups that have just failed to find free slots. A try visits all members, so it
-/// is too expensive to repeat after every event.
+/// A delay before large groups that have just found no free slots try again. Placing a group visits all its members,
+/// which is too expensive to repeat after every change in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRetry {
     /// The cluster time at which the groups may try again.
@@ -44,6 +44,6 @@ pub struct PlacementRetry {
     pub waiting: OrdSet<Path>,
     /// Whether moves off drained nodes wait too.
     pub drains: bool,
-    /// Whether a try was skipped, and has to be made when the delay ends.
+    /// Whether an attempt at placement was skipped during the delay, and has to be made when the delay ends.
     pub skipped: bool,
 }

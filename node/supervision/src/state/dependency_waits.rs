@@ -6,7 +6,8 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{Incarnation, Path};
 use serde::{Deserialize, Serialize};
 
-/// All dependency waits. A dependency has one only while runs wait for it, or while a trial start tests it.
+/// The state of all runs that wait for a dependency. A dependency has an entry only while runs wait for it, or while
+/// one run has started ahead of the others to test it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DependencyWaits {
     by_dependency: OrdMap<Path, DependencyWait>,
@@ -17,19 +18,21 @@ pub struct DependencyWaits {
     timers: OrdSet<(Duration, Path)>,
 }
 
-/// The wait for one dependency. It lets the children that depend on that member start one after the other.
+/// The state that lets the children that wait for one dependency start gradually. One child starts first, and the
+/// others follow if it stays up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DependencyWait {
     /// When the first child began to wait.
     pub since: Duration,
-    /// The trial start: the run that tests the dependency before the others start, and the time at which it was
-    /// released.
+    /// The run that starts ahead of the other waiting children to test whether the dependency works. The values are its
+    /// path, its incarnation and the time at which it was allowed to start.
     pub trial_start: Option<(Path, Incarnation, Duration)>,
-    /// Whether a trial start has succeeded since the last crash or outage.
+    /// Whether a child that started first to test the dependency has stayed up, so that the others need no such test.
+    /// It is reset if a dependent child crashes or the dependency becomes unavailable.
     pub is_proven: bool,
     /// No child starts before this time.
     pub opens: Duration,
-    /// The cluster time at which the rules must check this wait again.
+    /// The cluster time at which to check again whether a child that waits for this dependency may start.
     pub wake: Option<Duration>,
 }
 
@@ -39,7 +42,7 @@ pub enum DependencyStage {
     /// The run has no dependencies.
     #[default]
     NoDependencies,
-    /// The run has its node and its slots, but its runner does not know about it yet.
+    /// The run waits for a dependency. It has its node and its slots, but that node is not told to start it yet.
     Waiting,
     /// The run may start, and its delay is over.
     Passed,
@@ -61,7 +64,7 @@ impl DependencyWaits {
         &self.lines
     }
 
-    /// The times at which the rules must wake up, each with its member.
+    /// The times at which to check again whether waiting children may start, each with the path of their dependency.
     pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
         &self.timers
     }
@@ -79,7 +82,8 @@ impl DependencyWaits {
         former
     }
 
-    /// The wait for a dependency, for a change that leaves its timer alone. A missing wait is created and begins `now`.
+    /// Mutable access to the wait for the dependency `at`. If there is none, this creates one that begins `now`. Do not
+    /// change `wake` through the result, because `timers` would not follow.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
         self.by_dependency
             .entry(at.clone())
@@ -95,7 +99,7 @@ impl DependencyWaits {
         self.waiting.insert(child, (not_before, wait));
     }
 
-    /// Removes a child from its queue. Returns the end of its backoff and the dependency that it waited for.
+    /// Removes a child from the queue of its dependency. Returns the end of its backoff and that dependency's path.
     pub(crate) fn leave(&mut self, child: &Path) -> Option<(Duration, Path)> {
         let (not_before, wait) = self.waiting.remove(child)?;
         let line = self.lines.get_mut(&wait)?;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::EventKind;
 
-/// What has happened to the member of an event. Variants are only ever appended. Times in `u64` are wall-clock
-/// milliseconds since the Unix epoch.
+/// What an event reports, as values from which its sentence is built. New variants must be added at the end, because
+/// they are stored. Times in `u64` are wall-clock milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventFacts {
     /// A child that was spawned from a template has ended normally.
@@ -23,12 +23,12 @@ pub enum EventFacts {
     },
     /// A run passes its readiness check again.
     ReadyAgain,
-    /// The node of a run with `stop_after` is silent.
+    /// The node of a run with `stop_after` has stopped answering, so the run will be replaced unless the node returns.
     UnreachableUntilReplaced {
         /// How long the cluster waits for the node.
         wait: Duration,
     },
-    /// A lost run goes on, because its node has returned before a replacement started.
+    /// A run that counted as lost continues, because its node has returned before a replacement started.
     TakenBack {
         /// The number of the run that goes on.
         incarnation: Incarnation,

@@ -1,5 +1,6 @@
-//! The newest events, and some older ones that name the author of a request. Nearly every command adds an event while a
-//! clone of the state exists, so adding one must copy little.
+//! The event log. It keeps the newest events, and also some older ones that record who made a request. Nearly every
+//! command adds an event, while readers hold clones of the state that share the log. So events are stored in small
+//! blocks, and adding one copies little.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,25 +13,26 @@ use crate::command::Event;
 
 /// The number of recent events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
-/// The number of older events that the state also keeps, because they name who made a request. The limit applies
-/// separately to routine events and to the others.
+/// The number of older events that are kept beyond [`EVENTS_KEPT`], because they record who made a request. The limit
+/// applies twice: to routine requests that programs make in large numbers, and to all other requests.
 pub const AUTHORED_KEPT: usize = 1_024;
 /// The number of events in one block. A block is stored and dropped as a whole.
 const BLOCK: usize = 16;
 
 type Block = Arc<Vec<Arc<Event>>>;
 
-/// The last [`EVENTS_KEPT`] events, and before them some with an author. They are stored and compared as one map.
+/// The last [`EVENTS_KEPT`] events, and some older ones that record who made a request. The log is serialized and
+/// compared as a plain map from number to event.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Arc<Event>>", into = "BTreeMap<u64, Arc<Event>>")]
 pub struct EventLog {
     /// The full blocks, by the number of their last event. The first one may begin with events that are no longer kept.
     full: OrdMap<u64, Block>,
     newest: Block,
-    /// The events with an author that are older than all recent events.
+    /// The events that are older than the last [`EVENTS_KEPT`], but are kept because they record who made a request.
     authored: OrdMap<u64, Arc<Event>>,
-    /// The numbers in `authored`. The first set has the events that are not routine, and the second has the routine
-    /// ones.
+    /// The keys of `authored`, in two sets that are limited separately. Index 1 has the routine events, which programs
+    /// cause in large numbers, and index 0 has the others.
     authored_by_class: [OrdSet<u64>; 2],
 }
 
@@ -40,7 +42,7 @@ impl EventLog {
         self.stored().min(EVENTS_KEPT)
     }
 
-    /// The number of the oldest recent event. No event after it is missing.
+    /// The number of the oldest of the last [`EVENTS_KEPT`] events. From this number on, the log has no gaps.
     pub fn first_number(&self) -> Option<u64> {
         self.first().map(|event| event.number)
     }
@@ -55,7 +57,7 @@ impl EventLog {
         self.since(0)
     }
 
-    /// The events from this number on, including the older ones with an author.
+    /// The events from this number on, including old ones that are kept only because they record who made a request.
     pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         let first = number.max(self.first_number().unwrap_or(0));
         let blocks = self.full.range(first..).map(|(_, block)| block).chain([&self.newest]);
@@ -79,7 +81,8 @@ impl EventLog {
         self.push_and_forget(event);
     }
 
-    /// Works like [`Self::push`], but drops the oldest event even if it has an author. The rules before version 7 do that.
+    /// Works like [`Self::push`], but a full log drops its oldest event even if that records who made a request. The
+    /// rules before version 7 do that.
     pub(crate) fn push_and_forget(&mut self, event: Arc<Event>) {
         let number = event.number;
         match Arc::get_mut(&mut self.newest) {

@@ -8,8 +8,8 @@ use pando_protocol::files::Checksum;
 use crate::state::cluster::{Body, Cluster};
 
 impl Cluster {
-    /// The files that the voters must store: those of all kept specs, and those of children that still have an older
-    /// spec. This visits every member.
+    /// The uploaded files that the voters must store: those of all specs in the history of each tree, and those of
+    /// children that still have an older spec. This visits every member.
     pub fn sent_files(&self) -> BTreeSet<Checksum> {
         self.kept_specs().flat_map(|spec| spec.sent_files()).chain(self.files_in_use()).collect()
     }

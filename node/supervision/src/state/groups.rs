@@ -16,8 +16,8 @@ pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
     cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
 }
 
-/// The processes that restart if this member has to end. That is the member alone, or all that its group restarts with
-/// it.
+/// The processes that restart if this member has to end. Outside a group, that is the member alone. In a group, it is
+/// the processes of all members that the strategy restarts.
 pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(parent) = path.parent() else { return Vec::new() };
     let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
@@ -62,7 +62,7 @@ fn takes_down(at: &Path, supervisor: &Supervisor, below: &Path) -> bool {
     !taken.is_empty() && name_below(below, at).is_some_and(|name| taken.contains(name))
 }
 
-/// The processes that start with the next generation of a group, in start order.
+/// The processes that start when a group starts or restarts, in start order.
 pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
     let Some(supervisor) = cluster.supervisor(group) else { return Vec::new() };
     let members = supervisor.children.iter().map(|id| group.child(id));
@@ -133,7 +133,7 @@ pub(crate) struct Requirements {
     abilities: NodeAbilities,
     /// The outermost colocated supervisor above the child.
     pub together: Option<Path>,
-    /// The child itself, if only the node with its name can take it.
+    /// The child's own path if it has `count = "every_node"`, because only the node with its name can then take it.
     bound: Option<Path>,
 }
 

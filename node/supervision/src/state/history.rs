@@ -11,8 +11,8 @@ use crate::versions::RULES_4;
 
 /// The maximum number of entries in a member's history. Beyond it, the oldest is dropped.
 pub const HISTORY_KEPT: usize = 100;
-/// The start of the cause's message if a run exceeded its memory limit. Such an entry is not merged with another
-/// SIGKILL.
+/// The prefix of a cause's message if the run exceeded its memory limit. The history checks for it, so that it does not
+/// merge such a kill with an ordinary SIGKILL.
 pub(crate) const OVER_MEMORY: &str = "out of memory";
 
 impl Transition<'_> {
@@ -21,12 +21,13 @@ impl Transition<'_> {
         self.record(path, history_entry(cause, charged, payer, decision, self.wall()));
     }
 
-    /// Works like [`Self::note`] for a supervisor. An escalation got its entry when it began, so this completes that
-    /// entry.
+    /// Records the end of a supervisor in its history, with what was charged and decided. If the supervisor escalated,
+    /// its history got an entry when the escalation began, and this fills in that entry instead of adding one.
     pub fn conclude(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         let wall = self.wall();
         match self.member(path).history.last_mut() {
-            // An escalation has at least two levels, and nothing else is recorded between its beginning and its end.
+            // The last entry belongs to this escalation, so complete it. An escalation is recognized by its cause
+            // chain, which has the child's crash as a further level.
             Some(last) if cause.levels.len() > 1 && last.cause == *cause => {
                 let last = Arc::make_mut(last);
                 (last.charged, last.payer, last.decision, last.last) = (charged, payer, decision, wall);
@@ -37,8 +38,8 @@ impl Transition<'_> {
 
     /// Adds an entry to the history of a member. It is merged with the previous entry if both are equal.
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
-        // Ignore the `payer` text of a budget, because it differs with each charge. Other texts differ only if
-        // something else was charged.
+        // Decide whether entries may be merged although their `payer` texts differ. If a budget was charged, the text
+        // differs each time, so ignore it. Otherwise a different text means that something else was charged.
         let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
         // The runs of a job are never merged, so that each keeps its own duration.
         let may_fold = !self.cluster.is_job(path);
@@ -68,17 +69,17 @@ pub(crate) fn history_entry(
     HistoryEntry { cause: cause.clone(), charged, payer, decision, count: 1, first: at, last: at, earlier: Vec::new() }
 }
 
-/// Whether two entries are equal except for their time and their run. Escalations are never equal, because each has its
-/// own evidence. The node is compared too, because a runner may report that the standard error is the same as last time
-/// on that node.
+/// Whether two history entries may be merged, because they differ only in their time and their run. Escalations are
+/// never merged, because each lists its own crashes. Entries from different nodes are not merged either, because a node
+/// may report only that the standard error is the same as in its own last report.
 fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
     let [a_cause] = a.cause.levels.as_slice() else { return false };
     let [b_cause] = b.cause.levels.as_slice() else { return false };
     let Cause { path: _, class, message, code, signal, incarnation: _, node, stderr } = a_cause;
     let same_cause = (class, code, signal, node, stderr)
         == (&b_cause.class, &b_cause.code, &b_cause.signal, &b_cause.node, &b_cause.stderr);
-    // The messages of these classes include the duration of the run, so they are not compared. Other messages add
-    // details to the class, and must match.
+    // For these classes, the cause's message includes how long the run lasted, so it is not compared. For other
+    // classes, the message holds details such as an error, and must match.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);
     let same_kind = message.starts_with(OVER_MEMORY) == b_cause.message.starts_with(OVER_MEMORY);
     same_cause && same_kind && a.charged == b.charged && (timed || *message == b_cause.message)

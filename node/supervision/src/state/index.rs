@@ -1,8 +1,8 @@
 //! Indexes that keep the cost of an event independent of the number of members.
 //!
-//! No snapshot stores them. [`Transition::member`] notes each member that changes, and the entries that depend on that member are
-//! computed again before the next use. The queues are a function of the state, so a voter that loads a snapshot builds the same
-//! queues as a voter that applied the whole log.
+//! No snapshot stores the indexes. [`Transition::member`] notes each member that changes, and the index entries that
+//! depend on that member are computed again before their next use. The indexed queues depend only on the state. So a
+//! voter that loads a snapshot builds the same queues as a voter that applied the whole log.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -38,24 +38,26 @@ pub(crate) use placement_request::open_nodes;
 pub(crate) use queue::Ticket;
 pub(crate) use siblings::Sought;
 
-/// The indexes of a cluster. They are no part of its state, so comparisons ignore them.
+/// The indexes of a cluster. They are derived from its replicated state, so comparing two states ignores them.
 #[derive(Clone, Default)]
 pub(crate) struct Index {
     /// The children and groups that wait only for free slots, and not for a timer.
     due: OrdMap<Path, Ticket>,
-    /// The entries of `due`, queued by placement request. A colocated supervisor has one entry for everything below it.
+    /// The children and groups that wait for free slots, queued by the slots and labels that they need. A colocated
+    /// supervisor has one entry for everything below it.
     pub waiting: RequestQueue,
     pub colocated: overflow::Colocated,
     /// The runs that still have to leave a drained node.
     to_leave: OrdMap<Path, Ticket>,
-    /// The entries of `to_leave`, queued by placement request. Runs that move together have one entry, at their
-    /// supervisor.
+    /// The runs that must leave a drained node, queued by the slots and labels that they need elsewhere. Runs that move
+    /// together have one entry, under the path of their supervisor.
     pub leaving: RequestQueue,
     /// The colocated supervisors whose children are not on one node yet. See `PlacementQueue::apart`.
     pub apart: RequestQueue,
     /// The mailboxes with a message that runs alone on a node, or waits to, because it may have caused node losses.
     pub trials: OrdSet<Path>,
-    /// The members that are being removed. Spawned children are left out, because no added child waits for them.
+    /// The members that are being removed. Members that a new spec adds wait for these to end. They do not wait for
+    /// spawned children, so those are left out.
     pub removed: OrdSet<Path>,
     /// The processes that some node has failed to start.
     pub refused: OrdSet<Path>,
@@ -87,7 +89,8 @@ impl Index {
         index
     }
 
-    /// The children and groups that an entry of [`Self::waiting`] stands for, in queue order.
+    /// The children and groups that an entry of [`Self::waiting`] stands for, in queue order. The entry of a colocated
+    /// supervisor stands for all that wait below it, and any other entry only for itself.
     pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Ticket> {
         if cluster.supervisor(entry).is_some_and(|supervisor| supervisor.colocate) {
             return self.due_within(entry).cloned().collect();
@@ -95,7 +98,8 @@ impl Index {
         self.due.get(entry).cloned().into_iter().collect()
     }
 
-    /// At most `most` of the runs that an entry of [`Self::leaving`] stands for, in queue order.
+    /// The runs that an entry of [`Self::leaving`] stands for, in queue order, and at most `most` of them. The entry of
+    /// a supervisor stands for the runs below it that must leave a drained node together.
     pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
         let supervisor = (!self.to_leave.is_empty()).then(|| cluster.supervisor(entry)).flatten();
@@ -111,7 +115,8 @@ impl Index {
         entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
     }
 
-    /// Whether the run at `path` has to leave a drained node, and need not wait for a turn in its pool.
+    /// Whether the run at `path` has to leave a drained node as soon as slots are free. This is false for pool workers
+    /// that leave only a few at a time.
     pub fn is_leaving(&self, path: &Path) -> bool {
         self.to_leave.contains_key(path)
     }
@@ -126,7 +131,8 @@ impl Index {
         entries_within(&self.due, top).map(|(_, turn)| turn)
     }
 
-    /// Whether the queues are empty both before and after these members changed, which is the usual case.
+    /// Whether nothing waits for a node or for a move, both before and after these members changed. This is the usual
+    /// case, and the indexed queues then need no update.
     fn stays_empty(&self, cluster: &Cluster, changed: &[Path]) -> bool {
         let is_due = |path: &Path| due_order(cluster, path).is_some();
         self.due.is_empty()
@@ -140,7 +146,7 @@ impl Index {
     fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path>) {
         let mut affected = BTreeSet::new();
         changed.for_each(|path| _ = upwards(path).all(|at| affected.insert(at)));
-        // In reverse, because the entry of a colocated supervisor depends on the members below it.
+        // Update children before their supervisors, because a colocated supervisor's entry depends on those below it.
         for path in affected.iter().rev() {
             match due_order(cluster, path) {
                 Some(order) => _ = self.due.insert(path.clone(), turn(cluster, path, order)),
@@ -180,7 +186,8 @@ impl Index {
 
     fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         self.to_leave.get_min()?;
-        // A placement request may understate the slots, so the first runs of a large group can stand for all of it.
+        // For a large group, add up the slots of only its first `LARGE` runs, which is cheaper. Asking for too few
+        // slots is safe, because it only causes an attempt at the move that fails.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Ticket { path: path.clone(), ..*leavers.first()? };
         // A run needs no slots on another node if it is temporary or its supervisor is stopping.
@@ -211,7 +218,8 @@ fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
     (!cluster.timers.contains(&(pending.not_before, path.clone()))).then_some(pending.order)
 }
 
-/// The ticket of a waiting child or group. Children whose node was lost, and their groups, go before all others.
+/// The sort key of a waiting child or group in the placement queue. Children whose node was lost, and their groups, go
+/// before all others.
 pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
     let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
@@ -224,8 +232,9 @@ pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Nod
     cause.node.as_ref().filter(|_| cause.class == CauseClass::NodeLost)
 }
 
-/// The ticket of a run that has to leave a drained node. Runs nearer to the root go first. Temporary runs come last,
-/// because they end with the others.
+/// The sort key of a run in the queue of runs that must leave a drained node, or `None` if it is not in that queue.
+/// Runs nearer to the root go first. Temporary runs come last, because they do not move, and are stopped once the rest
+/// of their group leaves.
 fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
@@ -239,15 +248,15 @@ fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
 /// The members whose index entries may be out of date.
 #[derive(Default)]
 pub(crate) struct StaleEntries {
-    /// The members that have changed since the queues were updated.
+    /// The members that have changed since the indexed queues for placement and moves were last updated.
     unindexed: Vec<Path>,
-    /// The members that have changed since the last search among siblings.
+    /// The members that have changed since the cached searches of `find_child` were last updated.
     unsearched: Vec<Path>,
 }
 
 impl Transition<'_> {
-    /// Marks the index entries of a member as out of date. Rolling updates and dependency waits, if any, are advanced
-    /// too.
+    /// Marks the index entries of a member as out of date. If there are rolling updates or runs that wait for a
+    /// dependency, it also schedules a check whether this member's change lets them continue.
     pub fn reindex(&mut self, path: &Path) {
         if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.dependency_waits.by_dependency().is_empty() {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
@@ -265,21 +274,21 @@ impl Transition<'_> {
     }
 
     /// Marks the queue entries at and below `top` as out of date, because an operator stopped or started that member.
-    /// That changes the placement requests of the colocated supervisors below it.
+    /// Stopped children need no slots, so the colocated supervisors below it now need a different number of slots.
     pub fn reindex_below(&mut self, top: &Path) {
         let index = &self.cluster.index;
         self.stale.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
     }
 
-    /// Marks a group's runs on drained nodes as out of date, because its restart now stops other members than before. A
-    /// run that its group stops does not wait to leave a drained node.
+    /// Marks the index entries of a group's runs on drained nodes as out of date. Call this if the set of members that
+    /// a group restart stops has changed, because those members are left out of the queue of runs that must move.
     pub fn reindex_leaving(&mut self, group: &Path) {
         let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
         self.stale.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
-    /// Marks all runs that wait to leave a drained node as out of date. They may no longer have to leave, or need other
-    /// slots.
+    /// Marks the index entries of all runs that wait to leave a drained node as out of date. Such a run may no longer
+    /// have to leave, or may need a different number of slots.
     pub fn reindex_drained(&mut self) {
         self.stale.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
         self.stale.unindexed.extend(self.cluster.index.turns.leavers().iter().cloned());

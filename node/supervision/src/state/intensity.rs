@@ -89,7 +89,8 @@ impl Window {
 pub fn delay(backoff: &Backoff, n: u32, pseudo_random: u64) -> Duration {
     let longest = backoff.longest(n);
     let longest = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
-    // Cut 0 to 1024 1024ths of the largest jitter. A delay is at most a day, so nothing overflows.
+    // Multiply the largest allowed jitter by a pseudo-random fraction from 0/1024 to 1024/1024. A delay is at most a
+    // day, so nothing overflows.
     let cut = longest / 100 * u64::from(backoff.jitter) / 1024 * (pseudo_random % 1025);
     Duration::from_micros(longest - cut)
 }

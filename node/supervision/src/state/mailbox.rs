@@ -31,14 +31,15 @@ pub use worker_index::WorkerIndex;
 
 /// The version of the rules that brought mailboxes and pools.
 pub const MAIL_RULES: u32 = 2;
-/// The maximum number of recorded attempts of a message, over all its lives. Each redrive begins a new life.
+/// The maximum number of recorded attempts of a message in total, including those from before its redrives.
 pub const ATTEMPTS_KEPT: usize = 50;
-/// The maximum number of recorded attempts in one life of a message.
+/// The maximum number of recorded attempts of a message since it was sent or last redriven.
 pub const LIFE_KEPT: usize = 20;
-/// The number of first attempts that newer ones never displace, because the first failures usually explain the most.
+/// The number of a message's earliest attempts that stay recorded when others are dropped to make space. The first
+/// failures usually explain the most.
 pub const FIRST_KEPT: usize = 3;
-/// The maximum length of an attempt's reason, in bytes, if the mailbox is full. An attempt cannot be refused, so its
-/// record is shortened instead.
+/// If a mailbox is full, the reason text of a failed attempt is cut to this many bytes. A failure must be recorded even
+/// then, so its record is shortened instead of refused.
 pub const SHORT_WHY: usize = 128;
 /// The maximum number of bytes of standard error that an attempt stores.
 pub const ATTEMPT_STDERR: usize = 1 << 10;
@@ -47,10 +48,11 @@ pub const ATTEMPT_STDERR: usize = 1 << 10;
 pub const IDS_KNOWN_FOR: Duration = Duration::from_secs(600);
 /// A mailbox keeps this many of the newest ids of done messages, even if [`IDS_BYTES`] is exceeded.
 pub const IDS_KEPT: usize = 100_000;
-/// The memory for remembered ids in all mailboxes, enough for about 700,000. Beyond it, old ids are forgotten early.
-/// Ten minutes of ids at 60,000 messages a second would take more than 6 GB.
+/// The memory that all mailboxes may use to remember message ids and detect duplicates, enough for about 700,000 ids.
+/// Beyond it, old ids are forgotten early. Without a limit, the usual ten minutes of ids would take more than 6 GB at
+/// 60,000 messages a second.
 pub const IDS_BYTES: u64 = 128 << 20;
-/// The measured memory that an id takes in its two maps, in addition to its text.
+/// The memory that one remembered message id takes in `ids` and `ended_ids`, in addition to its text, as measured.
 pub const ID_OVERHEAD: u64 = 160;
 /// The cluster time for which the reply to a message is stored for its sender.
 pub const REPLIES_KEPT_FOR: Duration = Duration::from_secs(60);
@@ -68,7 +70,7 @@ pub struct Mailbox {
     pub closed: Option<Leftover>,
     /// The unfinished bulk operations, such as a purge. Nothing is delivered until they are done.
     pub sweeps: BTreeMap<Chore, Sweep>,
-    /// No message of this mailbox has a higher number.
+    /// The highest message number that this mailbox has used or skipped. New messages get higher ones.
     pub named: u64,
     /// Before version 7 of the rules: the number of entries ever added to `accusations`, which also numbers them.
     pub accused: u64,
@@ -76,7 +78,8 @@ pub struct Mailbox {
     pub counters: MailboxCounters,
     /// The bytes that count against `max_bytes`.
     pub bytes: u64,
-    /// The part of `bytes` that the cluster's total already includes. Between two commands, it equals `bytes`.
+    /// The value of `bytes` that was last added to the cluster-wide total `mail_bytes`. The total catches up at the end
+    /// of each command, so the two fields differ only during one.
     pub summed: u64,
     /// The messages that wait or that a worker holds, by number.
     pub messages: NumberMap<Message>,
@@ -84,13 +87,14 @@ pub struct Mailbox {
     pub queues: Queues,
     /// Dead letters, by number.
     pub dead: OrdMap<u64, Arc<DeadLetter>>,
-    /// The message number for each remembered id that a sender has given.
+    /// Maps the ids that senders have given their messages to the message numbers, so that duplicates are detected.
     pub ids: OrdMap<Arc<str>, u64>,
     /// The remembered ids of done or purged messages, by the time of their end and their number.
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
     /// The memory that the entries of `ended_ids` take.
     pub id_bytes: u64,
-    /// The part of `id_bytes` that the cluster's total already includes. Between two commands, it equals `id_bytes`.
+    /// The value of `id_bytes` that was last added to the cluster-wide total. The total catches up at the end of each
+    /// command, so the two fields differ only during one.
     pub ids_summed: u64,
     /// The results of messages whose senders wait for a reply, by time and message number.
     pub replies: OrdMap<(Duration, u64), Arc<StoredReply>>,
@@ -100,13 +104,15 @@ pub struct Mailbox {
     pub workers: OrdMap<Path, Arc<Worker>>,
     /// The workers that can take another message, ordered by the number of messages that they hold.
     pub free: OrdSet<(u64, Path)>,
-    /// Before version 7 of the rules: workers with a streak of crashes.
+    /// The workers that have crashed on a message since their last success. Only rules before version 7 use this.
     pub streaks: OrdSet<Path>,
     /// How many workers are [well](Worker::is_well).
     pub well: u64,
-    /// Before version 7 of the rules: the crashes on several messages whose culprit is not known yet.
+    /// The crashes of workers that handled several messages, where it is not known yet which message was the cause.
+    /// Only rules before version 7 use this.
     pub accusations: OrdMap<u64, Arc<Accusation>>,
-    /// The node of each held message that is on trial for node losses. See [`Queues::risky`].
+    /// The messages that are being tested alone on a node because they may have caused node losses, each with that
+    /// node. See [`Queues::risky`].
     pub risky: OrdMap<u64, NodeName>,
     /// The time of the mailbox's entry in [`Cluster::mail_timers`].
     pub wake: Option<Duration>,
@@ -117,20 +123,23 @@ pub struct Mailbox {
     /// Limits the number of events about this mailbox.
     #[serde(default, with = "added::MailThrottle")]
     pub throttle: EventThrottle,
-    /// The worker that retries the suspects of a crash in halves, to find the message that caused it.
+    /// The worker that gets the messages which may have caused a crash. It retries them in batches of halving size, to
+    /// find the one that did.
     #[serde(default, with = "added::Searcher")]
     pub searcher: Option<Path>,
-    /// Before this time, no sick worker gets a message for its last attempt.
+    /// Before this time, no sick worker gets a message that has only one attempt left. This limits how quickly sick
+    /// workers turn messages into dead letters.
     #[serde(default, with = "added::NextLastAttempt")]
     pub next_last_attempt: Duration,
-    /// The mailboxes that the follow-up messages of this one have filled beyond twice a limit. This mailbox delivers
-    /// nothing until they have space again.
+    /// The mailboxes that the results of this mailbox's workers have filled to more than twice their `max_messages` or
+    /// `max_bytes`. This mailbox delivers nothing until those have space again.
     #[serde(default, with = "added::OverfullTargets")]
     pub overfull_targets: BTreeSet<Path>,
     /// The order of the messages of each key, and the state of the keys.
     #[serde(skip)]
     pub keys: Keys,
-    /// The workers that are sick, or that get no messages for a second to test whether they die without any.
+    /// The workers that are sick or under test. A worker under test gets no messages for a second, which shows whether
+    /// it also crashes without any.
     #[serde(skip)]
     pub watched: OrdSet<Path>,
     /// Indexes of the workers that delivery treats specially.
@@ -139,7 +148,7 @@ pub struct Mailbox {
     /// Before version 7 of the rules: workers that are sick because of their failures.
     #[serde(skip)]
     pub failing: OrdSet<Path>,
-    /// Messages that are not due yet. Snapshots store them in parts of their own.
+    /// The scheduled messages that are not due yet. Serde skips them, because a snapshot stores each in its own record.
     #[serde(skip)]
     pub scheduled: ScheduledMail,
 }
@@ -157,7 +166,7 @@ pub struct MailboxCounters {
     pub charged: u64,
     /// The number of deliveries.
     pub delivered: u64,
-    /// The number of deliveries after the first one in each life of a message.
+    /// The number of repeated deliveries of messages. The first delivery after a redrive does not count.
     pub redelivered: u64,
     /// The number of messages that became dead letters, by cause.
     pub died: BTreeMap<DeathKind, u64>,
@@ -165,14 +174,15 @@ pub struct MailboxCounters {
     pub worker_paid: u64,
     /// The number of attempts that ended with the loss of a node.
     pub node_losses: u64,
-    /// The number of attempts that were not charged. The message was returned or rejected, its worker crashed and was
-    /// sick or replaced, or the message was gone before the crash was blamed on it or on its worker.
+    /// The number of attempts that were charged to neither a message nor a worker. These are: returned or rejected
+    /// messages, crashes of a worker that was sick or was replaced, and crashes whose message was gone before the blame
+    /// was decided.
     pub unpaid: u64,
     /// The total cluster time that messages have waited for their first delivery.
     pub waited: Duration,
     /// The total cluster time for which workers held the messages that they finished successfully.
     pub worked: Duration,
-    /// The number of attempts that ended in a crash on several messages at once. Later attempts reveal the culprit.
+    /// The number of attempts in which the worker crashed while it handled several messages, so that none was charged.
     pub several: u64,
     /// The number of ids that were forgotten early to save memory. A message that is sent again with such an id counts
     /// as new.
@@ -190,9 +200,11 @@ pub struct Queues {
     pub risky: NumberSet,
     /// The messages that are suspected of a crash which another message may have caused instead.
     pub suspects: NumberSet,
-    /// The messages that wait out a retry delay or the pace of a redrive, by the end of their wait.
+    /// The messages that wait for a retry delay, or for their time in a rate-limited redrive, ordered by the end of the
+    /// wait.
     pub delayed: OrdSet<(Duration, u64)>,
-    /// The messages that wait until it is known whether they or their worker caused a crash.
+    /// The messages that were with a worker when it crashed. They are held back until it is known whether the message
+    /// or the worker itself was at fault.
     pub undecided: NumberSet,
     /// The messages whose last attempt crashed a worker, and that are retried alone. Each entry is the number of
     /// charged attempts and the message number.
@@ -243,25 +255,26 @@ pub enum State {
 /// The failed attempts of a message, and the counts that decide about its retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureRecord {
-    /// The number of the message's current life. It begins at 1, and each redrive adds one.
+    /// The number of the message's current *life*, which is 1 plus the number of times that it was redriven.
     pub life: u32,
-    /// The number of attempts in this life that were charged to the message.
+    /// The number of attempts that were charged to the message since it was sent or last redriven.
     pub charged: u32,
-    /// The number of attempts in this life that will be charged to the message, unless its worker turns out to be at
-    /// fault.
+    /// The number of attempts since the last redrive whose charge is still open. They will be charged to the message,
+    /// unless its worker turns out to be at fault.
     pub undecided: u32,
-    /// The number of node losses in this life that the message is suspected of causing.
+    /// The number of node losses that the message is suspected of causing since it was sent or last redriven.
     pub node_losses: u32,
     /// Whether the message has ever failed, or was suspected of causing a crash or a node loss.
     pub accused: bool,
-    /// Whether the message was delivered in this life.
+    /// Whether the message was delivered since it was sent or last redriven.
     pub delivered: bool,
-    /// Before version 7 of the rules: whether the message failed or crashed at a worker that later succeeded with
-    /// another one.
+    /// Whether the message failed on a worker that later succeeded with another message, which shows that this message
+    /// was at fault. Only rules before version 7 use this.
     pub guilty: bool,
-    /// Before version 7 of the rules: the entry of [`Mailbox::accusations`] that suspects this message.
+    /// The key in [`Mailbox::accusations`] of the crash that this message may have caused. Only rules before version 7
+    /// use this.
     pub accusation: Option<u64>,
-    /// The number of times in a row that workers have returned the message without being asked to.
+    /// The number of times in a row that workers have given the message back unhandled, on their own initiative.
     pub returns: u32,
     /// The worker of the last attempt.
     pub last_worker: Option<Path>,
@@ -297,7 +310,7 @@ impl Default for FailureRecord {
 /// One attempt at a message that ended in anything but success.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The life of the message in which the attempt was made. Each redrive begins a new life.
+    /// Tells apart the attempts before and after a redrive. It is 1 plus the number of redrives before this attempt.
     pub life: u32,
     /// The worker that got the message.
     pub worker: Path,
@@ -311,7 +324,7 @@ pub struct Attempt {
     pub ended: u64,
     /// How the attempt ended.
     pub how: AttemptEnd,
-    /// The class of the cause, if the attempt ended because the worker's run did.
+    /// If the attempt ended because the worker's process did, the class of that ending, such as a crash.
     pub class: Option<CauseClass>,
     /// The reason for the end of the attempt, in one sentence.
     pub why: String,
@@ -334,7 +347,7 @@ pub enum Payer {
     Worker,
     /// Before version 7 of the rules: nothing is charged, because the worker was sick or was replaced.
     Replaced,
-    /// No attempt is charged, because node losses have their own count and limit.
+    /// The node was lost. That counts toward the message's `max_node_losses`, and not toward `max_attempts`.
     NodeLoss,
     /// Nothing is charged, for example because the message was returned.
     Nobody,
@@ -389,7 +402,8 @@ pub struct Worker {
     /// The worker's failures and crashes since its last success.
     #[serde(default, with = "added::WorkerSetbacks")]
     pub setbacks: Option<Arc<Setbacks>>,
-    /// Set if the worker has died without starting a message. It then gets none until a run has lasted a second.
+    /// Set if the worker has died without starting a message. To test whether it also dies without messages, it then
+    /// gets none until a run has lasted a second.
     #[serde(default, with = "added::WorkerQuiet")]
     pub quiet: Option<Arc<Quiet>>,
 }
@@ -407,7 +421,8 @@ pub struct WorkerRun {
     pub readiness: Readiness,
     /// Whether the run is being stopped or its node is shutting down. It then gets no further messages.
     pub stopping: bool,
-    /// Whether the run holds messages that must be tried in isolation. It gets no others until it has settled them.
+    /// Whether the run holds messages that are suspected of causing a crash or a node loss. It gets no other messages
+    /// until it has reported their results.
     pub alone: bool,
     /// Whether the run has handled a message successfully.
     pub succeeded: bool,
@@ -420,13 +435,14 @@ pub struct WorkerRun {
     pub has_handled: bool,
 }
 
-/// Before version 7 of the rules: a message that a worker crashed on. The entry stays even if another worker finishes
-/// the message, or if it becomes a dead letter.
+/// A record that a worker has crashed on a message. It stays even if another worker finishes the message, or if the
+/// message becomes a dead letter. Only rules before version 7 use this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Strike {
     /// The number of the message.
     pub message: u64,
-    /// The life of the message at the time of the crash. The crash is not charged after a redrive.
+    /// The value of the message's `life` at the time of the crash. A redrive raises that value, and the crash is then
+    /// no longer charged to the message.
     pub life: u32,
     /// The number of crashes for which it is still undecided whether the message or the worker is charged.
     pub crashes: u32,
@@ -446,7 +462,7 @@ pub struct Accusation {
     pub explained: bool,
 }
 
-/// A message that a runner holds, as recorded in the runner's session.
+/// A message that was sent to a node for one of its workers, and has no result yet. The node's session records it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     /// The mailbox of the message.
@@ -461,7 +477,8 @@ pub struct Delivery {
     pub began: u64,
     /// When the message was delivered, in cluster time.
     pub at: Duration,
-    /// Whether this is a probe, which the node returns at once to show that it is alive. The real delivery follows.
+    /// Whether this is only an empty test delivery, which the node returns at once to show that it is alive. The real
+    /// message follows. This keeps a message from being blamed for the loss of a node that was dead already.
     #[serde(default, with = "added::DeliveryIsProbe")]
     pub is_probe: bool,
 }
@@ -486,17 +503,18 @@ impl Message {
         self.content.weight() + self.failure_record.as_ref().map_or(0, |failure_record| failure_record.weight())
     }
 
-    /// The number of the message's current life. It begins at 1, and each redrive adds one.
+    /// The number of the message's current *life*, which is 1 plus the number of times that it was redriven.
     pub fn life(&self) -> u32 {
         self.failure_record.as_ref().map_or(1, |failure_record| failure_record.life)
     }
 
-    /// The number of attempts in this life that were charged to the message.
+    /// The number of attempts that were charged to the message since it was sent or last redriven.
     pub fn charged(&self) -> u32 {
         self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged)
     }
 
-    /// The number of charged attempts in this life, plus those that will be charged unless the worker was at fault.
+    /// The number of attempts charged to the message since it was sent or last redriven, plus those that will be
+    /// charged unless the worker turns out to be at fault.
     pub fn counted(&self) -> u32 {
         self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
     }
@@ -540,8 +558,8 @@ impl Mailbox {
 }
 
 impl Worker {
-    /// The number of different messages on which the worker has failed or crashed in a row. The count stops once it is
-    /// sick.
+    /// The number of different messages on which the worker has failed or crashed in a row. The number stops growing
+    /// once the worker is sick.
     pub fn different(&self) -> usize {
         let legacy = || self.streak.iter().map(|strike| strike.message).collect::<BTreeSet<_>>().len();
         self.setbacks.as_ref().map_or_else(legacy, |setbacks| setbacks.messages.len())
@@ -569,8 +587,8 @@ impl Worker {
             || self.failing().is_some_and(|failures| failures.paused_until.is_some())
     }
 
-    /// The worker's crashes on this message that are not charged yet. It is `None` if the worker has not crashed on the
-    /// message since its last success.
+    /// The number of the worker's crashes on this message that are not charged yet. It is `None` if the worker has not
+    /// crashed on the message since its last success.
     pub fn crashes_on(&self, message: u64, life: u32) -> Option<u32> {
         let strike = self.streak.iter().find(|strike| (strike.message, strike.life) == (message, life));
         strike.map(|strike| strike.crashes)
@@ -609,7 +627,7 @@ impl Cluster {
 pub enum Chore {
     /// The waiting messages are purged.
     PurgeWaiting,
-    /// The waiting messages are checked again, because the limit on attempts or node losses has changed.
+    /// The waiting messages are checked against a changed `max_attempts` or `max_node_losses`.
     Review,
     /// The mailbox is closed, and its waiting messages become dead letters.
     SetAside,
@@ -623,7 +641,7 @@ pub enum Chore {
     DeleteStates,
 }
 
-/// The progress of a bulk operation on a mailbox, which may take several steps.
+/// The progress of a bulk operation on a mailbox, such as a purge, which may take several log entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sweep {
     /// The number of the last message that was visited.
@@ -637,7 +655,7 @@ pub struct Sweep {
 /// Before version 7 of the rules: the failures of a worker since its last success.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {
-    /// The messages that failed, except those that were already known to be bad.
+    /// The messages that the worker has failed, except those that were already known to be at fault themselves.
     pub messages: BTreeSet<u64>,
     /// The message that failed last.
     pub last: u64,
@@ -662,6 +680,7 @@ pub struct EventThrottle {
     pub unreported: u64,
     /// The description of the last unreported dead letter.
     pub last: String,
-    /// The earliest time for the next event about a worker that may be sick only for a moment.
+    /// The earliest time for the next rate-limited event about a sick worker. Without this limit, a worker that keeps
+    /// falling sick and recovering would flood the event log.
     pub next_sick: Duration,
 }

@@ -12,8 +12,9 @@ use crate::state::subtree::ByText;
 
 /// The children of a supervisor in start order. They are stored and compared as a plain list.
 ///
-/// Each child has a position, and a later child has a higher one. Removing a child leaves a gap that a snapshot does not keep,
-/// so the rules may compare positions but must not count with them.
+/// Each child has a position, and a later child has a higher one. Removing a child leaves a gap in the positions, but
+/// loading a snapshot numbers them again without gaps. Positions can thus differ between voters, so code may only
+/// compare them, and must not compute with them.
 #[derive(Clone, Default)]
 pub struct Children {
     ids: OrdMap<usize, ChildId>,
@@ -117,7 +118,7 @@ impl FromIterator<ChildId> for Children {
 
 impl PartialEq for Children {
     fn eq(&self, other: &Self) -> bool {
-        // Compare from the end, because a template appends its new children there.
+        // Compare from the end, where a difference is most likely, because newly spawned children are appended there.
         self.ids.ptr_eq(&other.ids) || (self.len() == other.len() && self.iter().rev().eq(other.iter().rev()))
     }
 }

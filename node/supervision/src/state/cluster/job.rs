@@ -11,7 +11,8 @@ use crate::state::dependency_waits::DependencyStage;
 /// The progress and the results of a job. Times in `u64` are wall-clock milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobState {
-    /// The reason for the current run. If it is set while the process is down, a stop has prevented that run.
+    /// What has triggered the job's current run: its schedule, its supervisor or an operator. If this is set while the
+    /// process is down, the job was stopped before it could complete that run.
     pub occasion: Option<Occasion>,
     /// When the current run reaches its timeout, in cluster time.
     pub deadline: Option<Duration>,
@@ -31,7 +32,7 @@ pub struct JobState {
     pub failed: u64,
     /// The number of scheduled times that were skipped.
     pub skipped: u64,
-    /// Whether the last scheduled time was skipped. Only the first of several skips in a row has an event.
+    /// Whether the last scheduled time was skipped. If several are skipped in a row, only the first adds an event.
     pub is_skipping: bool,
 }
 
@@ -40,7 +41,7 @@ pub struct JobState {
 pub struct Occasion {
     /// The scheduled time, if the schedule is the reason for the run.
     pub time: Option<u64>,
-    /// The number of runs that have failed for this occasion.
+    /// The number of runs that have failed since the job was triggered, including retries.
     pub failures: u32,
 }
 
@@ -52,7 +53,7 @@ impl Process {
             && matches!(&self.phase, ProcessPhase::Assigned(run) if run.dependency_stage != DependencyStage::Waiting)
     }
 
-    /// The reason for the job's current or pending run. It is `None` if the process is down or is not a job.
+    /// What has triggered the job's current or pending run. It is `None` if the process is down or is not a job.
     pub fn occasion(&self) -> Option<Occasion> {
         self.job.as_ref().filter(|_| !self.is_down())?.occasion
     }

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Run;
 
-/// A health check of a ready run that has failed too often.
+/// A liveness or readiness check that has failed too often on a run that had become ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingCheck {
-    /// What the check did, as the rest of a sentence that begins with "the check".
+    /// How the check failed, worded to complete a sentence that begins with "the check".
     pub why: String,
     /// The cluster time at which the failure was first reported.
     pub since: Duration,
@@ -22,7 +22,8 @@ pub struct FailingCheck {
 /// The order in which the unhealthy workers of a pool restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolRecovery {
-    /// The worker that was stopped last. No other worker restarts until its new run passes or fails the check.
+    /// The unhealthy worker that was last stopped for a restart. No other unhealthy worker of the pool restarts until
+    /// the new run of this one passes or fails its liveness check.
     pub restarting: Option<Path>,
     /// The indexes of the workers that wait for their restart, ordered by the time at which they failed.
     pub waiting: OrdSet<(Duration, u32)>,

@@ -32,7 +32,7 @@ pub struct Member {
     pub delays: u32,
     /// The number of runs in a row that ended with the backoff at its cap.
     pub at_cap: u32,
-    /// The number of failed starts and lost reapers in a row that no budget was charged for.
+    /// The number of runs in a row that failed to start or whose reaper died, without a charge to any restart budget.
     pub unpaid: u32,
     /// The number of restarts that a budget was charged for, by the class of their cause.
     pub restarts: BTreeMap<CauseClass, u64>,
@@ -46,7 +46,8 @@ pub struct Member {
     pub endings: BTreeMap<CauseClass, u64>,
     /// The state that is specific to a process or to a supervisor.
     pub body: Body,
-    /// Set while a spec change makes the member wait or convert.
+    /// Set while a spec change is unfinished for this member: it waits for removed members to end, or turns from a
+    /// process into a pool or back.
     #[serde(default, with = "added::Handover")]
     pub handover: Option<Handover>,
     /// The number of ended runs, by finer categories than in `endings`.
@@ -63,7 +64,7 @@ pub struct Member {
     pub operator: Option<Arc<str>>,
 }
 
-/// The part of a member in the change from an old spec to a new one.
+/// What a member still has to go through while its tree changes from an old spec to a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Handover {
     /// The member was added, and stays down until all removed members of its tree have ended.
@@ -82,7 +83,8 @@ pub enum Hold {
     Stopped,
     /// The member is stopped, and marked as dangerous to start.
     Quarantined,
-    /// The member may run. No rule sets this value. It exists because the format can store the quarantine flag alone.
+    /// The same as `None`: the member may run. This value is never set. It exists only because the stored format can
+    /// express "quarantined but not stopped".
     Lifted,
 }
 
@@ -131,8 +133,8 @@ pub struct Process {
     /// The progress and the results, if the process is a job.
     #[serde(default, with = "added::JobProgress")]
     pub job: Option<Box<JobState>>,
-    /// The jobs in the key `after` that had succeeded when this version of the process started. Its restarts do not
-    /// wait for them.
+    /// The jobs among this process's dependencies (`after`) that had succeeded when this version of it started.
+    /// Restarts of the process do not wait for these jobs again.
     #[serde(default, with = "added::PassedJobs")]
     pub passed_jobs: BTreeSet<Path>,
     /// Whether this is an extra worker that its pool has only during planned work, such as an update.
@@ -154,7 +156,7 @@ pub struct Reservation {
 /// A node's failure to start a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// The number of failures as of `at`. A reader halves it for every 60 s that have passed since.
+    /// The number of failed starts as of `at`. Placement halves this number for every 60 s that have passed since.
     pub count: u32,
     /// The cluster time of the last failure.
     pub at: Duration,
@@ -177,16 +179,16 @@ pub enum ProcessPhase {
     Assigned(Run),
 }
 
-/// A child, or the next generation of a group, that should run and waits to be placed.
+/// The placement queue entry of a child, or of a restarting group, that should run and waits for its delay or a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
     /// The position in the placement queue.
     pub order: u64,
     /// The earliest cluster time for the placement.
     pub not_before: Duration,
-    /// Why the last try found no node. It is `None` before the first try.
+    /// Why the last attempt at placement found no node. It is `None` before the first attempt.
     pub waits_for: Option<String>,
-    /// The lost run of this child that may still be running.
+    /// An earlier run of this child that counts as lost, but may still be running on a disconnected node.
     #[serde(default, with = "added::PendingCopy")]
     pub cut_off: Option<Box<CutOffCopy>>,
 }
@@ -226,7 +228,8 @@ pub struct Run {
     /// The stop signal and the `shutdown` setting, if a new spec has changed them since the run started.
     #[serde(default, with = "added::RunStop")]
     pub stop: Option<(Signal, Shutdown)>,
-    /// Set if the run was assigned with `on_disconnect = "continue"` or with `stop_after`.
+    /// The state for handling a disconnect of the run's node. It is set only if the run was assigned with
+    /// `on_disconnect = "continue"` or with `stop_after`.
     #[serde(default, with = "added::RunOutage")]
     pub outage: Option<Box<RunOutage>>,
     /// Set while the run waits for a planned restart or move.
@@ -363,21 +366,21 @@ pub enum SupervisorPhase {
 pub enum Group {
     /// No group start or restart is under way.
     Settled,
-    /// The children are being stopped in reverse start order. The next generation may start once all have ended.
+    /// The group's children are being stopped in reverse start order. They may start again once all have ended.
     TakingDown {
         /// The first affected child in start order. All later children are stopped too.
         from: ChildId,
-        /// The next generation does not start before this time.
+        /// The group does not start its children again before this time.
         not_before: Duration,
-        /// Whether a budget was charged for this restart. It is charged at most once, even if more children end
-        /// meanwhile.
+        /// Whether a restart budget was charged for this group restart. A group restart is charged at most once, even
+        /// if more children end meanwhile.
         charged: bool,
     },
-    /// The children are down. The next generation waits for its delay, or for reservations for all its processes.
+    /// The group's children are down. They start again once the delay is over and slots are reserved for all of them.
     Pending {
         /// The group's entry in the placement queue.
         pending: Pending,
-        /// Whether a budget was charged for the restart, which lasts until the next generation begins.
+        /// Whether a restart budget was already charged for this group restart, so that it is not charged twice.
         charged: bool,
     },
     /// Children start in order, each after the one before is ready.
@@ -414,7 +417,8 @@ pub struct HistoryEntry {
     pub first: u64,
     /// The wall-clock time at which the last run ended.
     pub last: u64,
-    /// For an escalation, the latest crashes in the budget's window that came before the final one.
+    /// If this entry is an escalation, the earlier crashes that helped to exhaust the restart budget. Only the latest
+    /// are kept, and the final crash is in `cause`.
     pub earlier: Vec<Arc<CauseChain>>,
 }
 
@@ -431,7 +435,7 @@ impl Process {
 }
 
 impl Run {
-    /// Whether the run waits for a dependency. Its runner then knows nothing about it.
+    /// Whether the run waits for a dependency. Its node is not told about the run until that wait ends.
     pub fn awaits_dependency(&self) -> bool {
         self.dependency_stage == DependencyStage::Waiting && self.stopping.is_none()
     }
@@ -505,8 +509,8 @@ impl Member {
         }
     }
 
-    /// Makes a member that is down startable again. A supervisor that is still stopping will restart afterwards, if
-    /// `replaces` accepts its planned next step.
+    /// Lets a member that is down be started by its supervisor again. If the member is a supervisor that is still
+    /// stopping, `replaces` is called with what it would do after the stop. If that returns true, it restarts instead.
     pub(crate) fn let_run(&mut self, replaces: fn(&Then) -> bool) {
         match &mut self.body {
             Body::Process(Process { phase: ProcessPhase::Down(why), .. })
@@ -556,7 +560,8 @@ impl Member {
         self.restarts.values().sum()
     }
 
-    /// The number of charged restarts, plus the uncharged ones that followed neither a stop nor a node loss.
+    /// The number of restarts that a budget was charged for, plus the other restarts that followed neither a stop nor a
+    /// node loss. `pando tree` shows it in the column RESTARTS.
     pub fn own_restarts(&self) -> u64 {
         let is_own = |class: &CauseClass| !matches!(class, CauseClass::Stopped | CauseClass::NodeLost);
         let free = self.free_restarts.iter().filter(|(class, _)| is_own(class));

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Run, Stage};
 
-/// What an outage of its node means for a run.
+/// The state that decides what happens to a run if its node is cut off from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOutage {
-    /// The value of `stop_after`, and the longest `shutdown` that the run's node may have received. It is `None` for
-    /// `on_disconnect = "continue"`.
+    /// Two times that bound how long the run outlives a disconnect: its `stop_after`, and the longest `shutdown`
+    /// timeout that its node may have received. It is `None` for `on_disconnect = "continue"`.
     pub stop_after: Option<(Duration, Duration)>,
     /// The cluster time from which the run counts as ended. It is set, with a timer, while the run is unreachable.
     pub lost_at: Option<Duration>,
-    /// The lost run that this one replaces, until this one has started.
+    /// The lost run on a disconnected node that this run replaces. It is cleared once this run has started.
     pub replaces: Option<CutOffCopy>,
 }
 
@@ -44,8 +44,8 @@ impl RunOutage {
         Some(Box::new(Self { stop_after, lost_at: None, replaces: None }))
     }
 
-    /// Records that the run continues under a new spec. A shorter `shutdown` may never reach the node, so the longest
-    /// one counts.
+    /// Records that the run continues under a new spec, by keeping the longer of the old and new `shutdown` timeouts.
+    /// The node may be cut off before it gets the new spec, so the cluster must allow for either.
     pub(crate) fn allow_for(&mut self, spec: &ProcessSpec) {
         if let Some((_, grace)) = &mut self.stop_after {
             *grace = grace_of(spec).max(*grace);
@@ -69,14 +69,15 @@ impl Run {
         self.outage.as_ref()?.lost_at
     }
 
-    /// The lost run that continues instead of this one if its node returns now.
+    /// The lost run that this run is to replace. If the lost run's node returns before this run starts, the lost run
+    /// continues instead.
     pub fn replaces(&self) -> Option<&CutOffCopy> {
         self.outage.as_ref()?.replaces.as_ref().filter(|_| self.stopping.is_none())
     }
 }
 
-/// The time that a run gets to shut down. The fallback is unused, because a valid spec with `stop_after` has a finite
-/// `shutdown`.
+/// The `shutdown` timeout of a spec with `stop_after`. Such a spec must have a finite timeout, so the fallback to
+/// `MAX_TIME` is never used.
 fn grace_of(spec: &ProcessSpec) -> Duration {
     spec.shutdown.limit().unwrap_or(MAX_TIME)
 }

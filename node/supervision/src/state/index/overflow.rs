@@ -1,7 +1,9 @@
-//! Children that wait below a colocated supervisor whose other children already run, as after scaling a pool beyond its node.
+//! Indexes the children that wait for slots while their colocated siblings already run. This happens, for example, if a
+//! colocated pool is scaled beyond the capacity of its node.
 //!
-//! The running children end and start all the time. Each such supervisor therefore has a queue of its own, so that its
-//! placement requests can be computed without visiting each waiting child.
+//! Each restart of a running sibling changes the supervisor's entry in the cluster-wide queue. So each colocated
+//! supervisor has its own queue, which groups the waiting children by what they need. That entry can then be computed
+//! without visiting each waiting child.
 
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};
@@ -19,7 +21,8 @@ use crate::state::subtree::{upwards, within};
 pub(crate) struct Colocated(OrdMap<Path, RequestQueue>);
 
 impl Colocated {
-    /// Replaces the entry of a member. `turn` is `None` if the member does not wait.
+    /// Replaces a member's entry in the queue of its colocated supervisor. `turn` is the member's position in the
+    /// queue, or `None` if it does not wait.
     pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Ticket>) {
         let holds = |by: &Path| self.0.get(by).is_some_and(|queue| queue.contains(path));
         if !self.0.is_empty()
@@ -63,7 +66,7 @@ pub(crate) struct Overflow {
     queue: RequestQueue,
     /// The node of the running children.
     node: NodeName,
-    /// The minimum that another node must offer to take all children.
+    /// The slots, labels and abilities that one node needs at least, to take both the running and the waiting children.
     to_move: PlacementRequest,
 }
 
@@ -75,7 +78,9 @@ impl Overflow {
         Some((Ticket { path: by.clone(), ..*first }, requests.collect()))
     }
 
-    /// A pass over the children that fit beside the running ones. `None` if all children may be able to move instead.
+    /// Iterates over the waiting children that fit into the free slots on the node of their running siblings. Returns
+    /// `None` if some node may have enough free slots for the running and the waiting children together, because moving
+    /// them all is then worth a try.
     pub fn pass(self, cluster: &Cluster) -> Option<Pass> {
         (!self.to_move.is_met(cluster)).then(|| self.queue.pass(cluster).only_on(self.node))
     }

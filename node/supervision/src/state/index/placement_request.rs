@@ -1,7 +1,7 @@
 //! Placement requests: the free slots that must exist before it is worth trying to place a child or group.
 //!
-//! A request may ask for less than placement needs, which costs a failed try. It must never ask for more, or a child
-//! would wait although it fits.
+//! A request only filters which waiting children are tried. It may ask for less than placement really needs, which
+//! merely causes an attempt that fails. It must never ask for more, or a child would wait although it fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,9 @@ use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
 use crate::state::queries::{free, has_its_last_run, is_to_run};
 
-/// The pieces that must all fit on nodes, each with its count. The piece with the most labels comes first. The default
-/// request is empty and is always met.
+/// The free slots that must exist before it is worth trying to place a child or group. Each [`Piece`] is a block of
+/// slots on one node, paired with how many such blocks are needed. The piece with the most labels comes first. The
+/// default request is empty and is always met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlacementRequest(Vec<(Piece, u64)>);
 
@@ -29,14 +30,14 @@ pub(super) struct Piece {
     pub slots: u64,
     /// The only node that may provide the slots. It is `None` if any node may.
     node: Option<NodeName>,
-    /// The newest feature that the node must know.
+    /// The newest spec feature that the processes use, and that the node's version must support.
     feature: Option<Feature>,
     /// What the node must be able to enforce.
     abilities: NodeAbilities,
 }
 
 impl PlacementRequest {
-    /// The request for the next run of a process, or for the next generation of a group that is not colocated.
+    /// The free slots that a process needs to start, or that a group which is not colocated needs for all its members.
     pub fn to_start(cluster: &Cluster, path: &Path) -> Self {
         if let Some(process) = cluster.process(path) {
             return if process.reservation.is_some() {
@@ -69,8 +70,9 @@ impl PlacementRequest {
         Self(pieces)
     }
 
-    /// The alternative requests of a colocated supervisor: slots for all its children, or slots for one waiting child
-    /// or group on the node of the running children.
+    /// The free slots that would let waiting children of a colocated supervisor start. Any one of the returned requests
+    /// is enough: slots for all its children on one node, or slots for one waiting child or group on the node of the
+    /// running children.
     pub fn to_start_together(cluster: &Cluster, by: &Path, waiters: &BTreeSet<Ticket>) -> Vec<Self> {
         let starts_nothing = |Ticket { path, .. }: &Ticket| {
             cluster.supervisor(path).is_some() && processes_to_start(cluster, path).is_empty()
@@ -87,8 +89,9 @@ impl PlacementRequest {
         })
     }
 
-    /// The alternative requests of a colocated supervisor whose children are on several nodes: slots for all children,
-    /// or slots for the remaining children on one of those nodes.
+    /// The free slots that would let the children of a colocated supervisor move from several nodes to one. Any one of
+    /// the returned requests is enough: slots for all children on any node, or slots for the missing children on a node
+    /// that already runs some.
     pub fn to_gather(cluster: &Cluster, by: &Path) -> Vec<Self> {
         if !is_apart(cluster, by) {
             return vec![Self::default()];
@@ -110,7 +113,8 @@ impl PlacementRequest {
         pieces.chain([Piece::of(cluster, &all, None)]).map(Self::from).collect()
     }
 
-    /// The request for one node that can take these processes and also `others`, each as many times as its count says.
+    /// The request for a single node that can take the processes in `paths` and also meet all requests in `others`.
+    /// Each of those requests comes with the number of times that it must be met.
     pub fn on_one_node<'a>(
         cluster: &Cluster,
         paths: impl Iterator<Item = &'a Path>,
@@ -137,7 +141,8 @@ impl PlacementRequest {
         )
     }
 
-    /// A lower bound for range searches. It sorts before every request whose first piece has these labels.
+    /// A dummy request that serves as the start of a range search in a sorted map. It sorts before every real request
+    /// whose first [`Piece`] requires these labels.
     pub fn least_with(labels: &[Label]) -> Self {
         Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])
     }
@@ -146,7 +151,8 @@ impl PlacementRequest {
         self.0.first().map(|(piece, _)| piece)
     }
 
-    /// Whether each kind of piece fits often enough, and the nodes have enough free slots for all pieces together.
+    /// Whether the nodes have the free slots that this request asks for. Each block of slots must fit on suitable nodes
+    /// as often as it is needed, and these nodes must have enough free slots for all blocks together.
     pub fn is_met(&self, cluster: &Cluster) -> bool {
         count_visit();
         let has_enough = |(piece, count): &(Piece, u64)| {
@@ -166,7 +172,7 @@ impl From<Piece> for PlacementRequest {
 }
 
 impl Piece {
-    /// The piece that the processes among `paths` need to run together on one node.
+    /// The slots, labels and abilities that one node must have to run all processes among `paths` together.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
         let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
         let mut abilities = NodeAbilities::default();

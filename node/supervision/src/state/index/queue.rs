@@ -1,4 +1,5 @@
-//! A queue with one line for each distinct placement request. If a request is not met, its whole line is skipped.
+//! A queue of members that wait for free slots. Members with the same placement request, that is the same need for
+//! slots and labels, share a sub-queue called a *line*. If no node meets a request, its whole line is skipped.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -13,16 +14,17 @@ use crate::state::cluster::{Cluster, Node};
 use crate::state::queries::free;
 use crate::state::subtree::entries_within;
 
-/// A position in a queue. The lowest ticket goes first.
+/// The sort key of a member in a queue. The member with the lowest key goes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
-    /// Whether the ticket has low priority, and so comes after all tickets that do not yield.
+    /// Whether the entry has low priority, and so comes after all entries for which this is false.
     pub yields: bool,
     pub order: u64,
     pub path: Path,
 }
 
-/// The members that wait for free slots. A member with alternative requests is in several lines.
+/// The members that wait for free slots, in one sub-queue for each distinct placement request. A member that could use
+/// any of several requests is in the sub-queue of each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RequestQueue {
     lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
@@ -45,7 +47,7 @@ impl RequestQueue {
     }
 
     fn remove(&mut self, path: &Path) {
-        // Removing from a shared map copies nodes even if the key is missing.
+        // Look the key up before removing it, because `remove` copies parts of a shared map even for a missing key.
         let Some((turn, requests)) = self.entries.get(path).cloned() else { return };
         self.entries.remove(path);
         for request in requests {
@@ -74,11 +76,12 @@ impl RequestQueue {
         entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
     }
 
-    /// Begins a pass over the entries that the queue has now.
+    /// Begins an iteration over the current entries of the queue, which yields only those that free slots may fit.
     pub fn pass(&self, cluster: &Cluster) -> Pass {
         let mut requests = BTreeSet::new();
         if let Some((least, _)) = self.lines.get_min() {
-            // The line of the empty request sorts first, and that request is met even if no node is up.
+            // Always include the smallest request. If there is an empty request, it is that one, and it is met even if
+            // no node is up. The search by node below would miss it.
             requests.insert(least);
             open_nodes(cluster).for_each(|(_, node)| self.find_requests(node, &mut Vec::new(), &mut requests));
         }
@@ -93,8 +96,10 @@ impl RequestQueue {
         }
     }
 
-    /// Finds the requests whose first piece fits `node` and has a list of labels that begins with `labels`. The search
-    /// follows the labels of the node, so it never visits the requests for other labels.
+    /// Adds to `found` the requests that `node` may be able to meet, judging by the first `Piece` of each.
+    ///
+    /// A call handles the requests that require exactly `labels`, and then recurses with each further label of the node
+    /// appended. So it never visits requests for labels that the node lacks.
     fn find_requests<'a>(
         &'a self,
         node: &Node,
@@ -120,10 +125,11 @@ impl RequestQueue {
     }
 }
 
-/// One pass over a queue, in the order of the tickets.
+/// One iteration over a [`RequestQueue`] in queue order. It skips the entries for which too few slots are free.
 pub(crate) struct Pass {
     lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
-    /// The next ticket of each line that has not been skipped or finished.
+    /// The next entry of each sub-queue, with the placement request that all entries of that sub-queue share. A
+    /// sub-queue is dropped from here once it is exhausted or its request is not met.
     heads: BTreeSet<(Ticket, Option<Arc<PlacementRequest>>)>,
     last: Option<Ticket>,
     /// The only node whose free slots count. It is `None` if all nodes count.
@@ -135,7 +141,7 @@ impl Pass {
         Self { node: Some(node), ..self }
     }
 
-    /// Makes the pass visit this entry even if its request is not met.
+    /// Makes the iteration yield this entry even if too few slots seem to be free for it.
     pub fn include(&mut self, turn: &Ticket) {
         self.heads.insert((turn.clone(), None));
     }

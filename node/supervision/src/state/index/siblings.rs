@@ -1,8 +1,9 @@
-//! Finds the child that a supervisor waits for, without visiting the same siblings again in each step.
+//! Finds the child that a supervisor waits for, such as the first that is not ready, without scanning all its children
+//! again after each change.
 //!
-//! The first search takes all children as candidates. A search drops each candidate that does not match, and a child becomes a
-//! candidate again when it changes. The result is always that of a search through all children, so a voter that has just loaded a
-//! snapshot needs no candidates.
+//! Each search keeps a set of *candidates*, the children that may match. At first these are all children. A search
+//! drops each candidate that does not match, and a child becomes a candidate again when it changes. The result is
+//! always that of a scan of all children, so snapshots need not store the candidates.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::state::subtree::{name_below, within};
 use crate::state::transition::Transition;
 use crate::state::working_state::WorkingState;
 
-/// Up to this number of children, a plain search is cheaper than keeping candidates.
+/// For a supervisor with up to this many children, scanning them all is cheaper than caching which ones may match.
 const FEW: usize = 12;
 
 /// The kind of child that a search looks for.
@@ -42,7 +43,8 @@ impl Sought {
     }
 }
 
-/// The positions of the children that may match, by supervisor and search.
+/// A cache that speeds up repeated searches among the children of a supervisor. For each supervisor and kind of search,
+/// it holds the positions of the children that no earlier search has ruled out.
 #[derive(Clone, Default)]
 pub(crate) struct Candidates {
     searches: OrdMap<(Path, Sought), OrdSet<usize>>,
@@ -52,7 +54,7 @@ pub(crate) struct Candidates {
 }
 
 impl Candidates {
-    /// Forgets the searches of a supervisor that is gone or has a new list of children.
+    /// Drops the cached search results of a supervisor that is gone or has a new list of children.
     pub fn forget(&mut self, supervisor: &Path) {
         self.shutdowns.remove(supervisor);
         for sought in Sought::ALL {
@@ -60,7 +62,7 @@ impl Candidates {
         }
     }
 
-    /// Checks that every child that matches is a candidate.
+    /// Checks the invariant that the cache has not ruled out any child that a search should find.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), String> {
         for ((path, sought), candidates) in &self.searches {
             let children =
@@ -98,8 +100,8 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// Searches the children of a supervisor for a report, between two commands. It uses the candidates without
-    /// changing them.
+    /// Finds a child of the supervisor at `path` like `find_child`, but only reads the cache of earlier searches.
+    /// Reports use this between commands, when the cache is up to date.
     pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
         let children = &self.supervisor(path)?.children;
         let mut ids: Box<dyn DoubleEndedIterator<Item = _>> =
@@ -149,7 +151,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes each member that changed, and each supervisor above it, a candidate again.
+    /// Puts each changed member, and each supervisor above it, back into the cached sets of children that searches must
+    /// check. An earlier search may have ruled the member out, but it may match now.
     pub(super) fn update_candidates(&mut self) {
         if self.cluster.index.siblings.searches.is_empty() {
             return self.stale.unsearched.clear();

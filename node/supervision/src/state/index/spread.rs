@@ -1,5 +1,6 @@
-//! Counts the siblings with the same spread key on each node. A child counts on the node that is reserved for its next
-//! run, if there is one. Otherwise children that move together would not see each other.
+//! Counts, on each node, the siblings that have the same label in `place.spread`, so that placement can spread them. A
+//! child counts on the node that is reserved for its next run, if there is one. Otherwise children that move at the
+//! same time would all choose the same node, because it would still look empty.
 
 use std::collections::BTreeMap;
 
@@ -80,14 +81,15 @@ impl Spread {
     }
 }
 
-/// The node on which a process is counted: that of its reservation, else its destination, else that of its run.
+/// The node on which a process counts when children are spread. That is its reserved node, or else the destination of
+/// its planned move, or else the node on which it runs.
 fn next_node(process: &Process) -> Option<&NodeName> {
     let run = if let ProcessPhase::Assigned(run) = &process.phase { Some(run) } else { None };
     process.reservation.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
 }
 
-/// The destination of a run. Unlike `Run::destination`, this includes stopping runs, because a stop does not update the
-/// counts.
+/// The node to which a run is planned to move. Unlike `Run::destination`, this is also set while the run is stopping.
+/// Stopping a run does not update the per-node counts of this index, so the result must not change then.
 fn planned_node(run: &Run) -> Option<&NodeName> {
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
@@ -98,8 +100,8 @@ fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
 }
 
 impl WorkingState<'_> {
-    /// Updates the counts that placement reads. Call this after each change to the spec, node or reservation of a
-    /// process.
+    /// Updates the per-node counts of siblings and workers, by which placement spreads children. Call this after each
+    /// change to the spec, node or reservation of a process.
     pub fn update_spread(&mut self, path: &Path) {
         if let Some(member) = self.0.members.get(path) {
             self.0.index.spread.update(path, member);
@@ -108,13 +110,15 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// For each of `nodes`, the number of other workers of this child's pool on it. Before version 7, all counts are 0.
+    /// For each of `nodes`, the number of other workers of this child's pool on that node. Before version 7 of the
+    /// rules, all counts are 0.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
         let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
         let Spread { workers, worker_counts, .. } = &self.index.spread;
         let own = workers.get(path);
         let mut found = Vec::with_capacity(nodes.len());
-        // The nodes are mostly in order, and one pass over the counts is much cheaper than a search for each.
+        // `nodes` is mostly sorted by name. For each sorted stretch, walk through the sorted worker counts once, which
+        // is much cheaper than a lookup for each node.
         for sorted in nodes.chunk_by(|(one, _), (next, _)| one < next) {
             let [first, last] = [0, sorted.len() - 1].map(|at| (pool.clone(), sorted[at].0.clone()));
             let mut counts = worker_counts.range(first..=last).map(|((_, node), count)| (node, *count)).peekable();
@@ -147,7 +151,7 @@ impl Cluster {
     }
 }
 
-/// All nodes without the label share the empty value.
+/// The node's value of the label `key`. It is empty if the node lacks the label, so all such nodes count as one value.
 fn label_value<'a>(node: &'a Node, key: &str) -> &'a str {
     node.labels.iter().find(|label| label.key == key).map_or("", |label| &label.value)
 }

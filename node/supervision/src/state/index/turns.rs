@@ -1,5 +1,5 @@
-//! Finds the workers that wait for their turn to restart or move, and those that are unavailable, without visiting the
-//! rest of their pool.
+//! An index for planned restarts and moves, which stop only a few workers of a pool at a time. It finds the workers
+//! that wait to be stopped, and those that are unavailable, without visiting the rest of their pool.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,8 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// The workers of pools that should serve and do not. Workers on a silent node are not included.
+    /// The pool workers that should be available, but are not ready, fail a check, are stopping or have failed. A
+    /// worker is not listed merely because its node is unreachable.
     pub fn away(&self) -> &OrdSet<Path> {
         &self.away
     }
@@ -57,18 +58,20 @@ impl Turns {
         &self.fetching
     }
 
-    /// The pools and single children that have a run waiting for its turn, and fewer than `at_once` unavailable
-    /// workers.
+    /// The pools and single children in which a planned restart or move may begin. They have a run that waits for one,
+    /// and fewer unavailable workers than `at_once` allows.
     pub fn due(&self) -> &OrdSet<Path> {
         &self.due
     }
 
-    /// The times at which the pause between two turns of a pool ends.
+    /// For each pool that pauses between two planned restarts or moves of its workers, the time at which the pause
+    /// ends.
     pub fn timers(&self) -> &OrdSet<(Duration, Path)> {
         &self.timers
     }
 
-    /// The runs at and below `top` that wait for a turn. Restarts come first, because they need no free slots.
+    /// The runs at and below `top` that wait for a planned restart or move. Restarts come first, because they need no
+    /// free slots.
     pub fn waiting<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Path> {
         [&self.restarts, &self.leavers, &self.moves].into_iter().flat_map(|set| within(set, top))
     }
@@ -83,7 +86,8 @@ impl Turns {
         if self.is_idle() && self.due.is_empty() {
             return;
         }
-        // Check each parent too, because the pool of a deleted worker can no longer be found through the state.
+        // Update `due` for each changed member and for its parent. The parent may be the pool of a worker that was just
+        // deleted, and `pool_of` would no longer find that pool.
         let takers = changed.flat_map(|path| [Some(path.clone()), path.parent()]).flatten();
         for at in BTreeSet::from_iter(takers) {
             let has_room = || within(&self.away, &at).nth(pace_of(cluster, &at).at_once as usize - 1).is_none();
