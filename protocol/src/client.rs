@@ -123,7 +123,8 @@ impl Client {
         &self.identity
     }
 
-    /// The name in the client's certificate. The cluster stores the replies that the client asks for under this name.
+    /// The name in the client's certificate. If the client sends a message and asks for a reply, the cluster stores the
+    /// worker's reply under this name.
     pub fn name(&self) -> &NodeName {
         self.identity.name()
     }
@@ -140,7 +141,8 @@ impl Client {
         &self.endpoints[current.connection.as_ref().map_or(current.first, |(index, _)| *index)]
     }
 
-    /// Connects to a node, unless the client has a connection. Calls that begin together would otherwise dial once each.
+    /// Connects to a node, unless the client has a connection. Use this before many concurrent calls, because each of
+    /// them would otherwise dial a connection of its own.
     pub async fn connect(&self) -> Result<(), ClientError> {
         match self.connection(Instant::now() + self.dial_limit, &BTreeSet::new()).await {
             Err(AttemptFailure::Unreachable(tried)) => Err(ClientError::Unreachable { tried }),
@@ -148,15 +150,17 @@ impl Client {
         }
     }
 
-    /// Sends one request. If it was not sent or is safe to repeat, the client tries other endpoints until `limit`. If a
-    /// node finds no leader, the client asks each other endpoint once, for at most 5 s, before it accepts that answer.
+    /// Sends one request and returns the reply. After a failure, the client tries other endpoints until `limit`,
+    /// provided that the request was never sent or is safe to repeat. If a node reports that it has no leader, the
+    /// client asks each other endpoint once, for at most 5 s in total, before it returns that answer.
     ///
     /// [`Rejection::Unknown`] means that the reply was lost, and that the request may have taken effect.
     pub async fn call(&self, call: Call, limit: Duration) -> Result<Reply, ClientError> {
         self.call_patiently(call, limit, limit).await
     }
 
-    /// Works like [`Self::call`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all.
+    /// Works like [`Self::call`], but keeps waiting beyond `limit` while the node shows signs of life. The whole call
+    /// takes no longer than `at_most`.
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
         let deadlines = Deadlines { until, latest: until + at_most.saturating_sub(limit) };
@@ -202,7 +206,7 @@ impl Client {
             };
             match failure {
                 AttemptFailure::Late { .. } if call.has_effect() => return Err(Rejection::Unknown.into()),
-                // The answer so far is the best one to be had.
+                // No further endpoint answers, so return the best answer that an earlier one gave.
                 AttemptFailure::Unreachable(_) | AttemptFailure::Late { .. } if best.is_some() => break,
                 AttemptFailure::Unreachable(now) => {
                     tried.extend(now);
@@ -227,15 +231,16 @@ impl Client {
     }
 
     /// Applies a change at most once. If the reply is lost or no leader is found, the client sends the same write again
-    /// until `limit`, also to other endpoints. Further changes wait until the client's first one is answered.
+    /// until `limit`, also to other endpoints. A client's first change registers it with the cluster, so concurrent
+    /// changes wait until that one is answered.
     ///
-    /// [`Rejection::Unknown`] means that the time is over, and that the change may have been applied.
+    /// [`Rejection::Unknown`] means that no reply came within `limit`, and that the change may have been applied.
     pub async fn change(&self, change: Change, limit: Duration) -> Result<Reply, ClientError> {
         self.change_patiently(change, limit, limit).await
     }
 
-    /// Works like [`Self::change`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all. Slow
-    /// disks and thin links then delay the change without failing it.
+    /// Works like [`Self::change`], but keeps waiting beyond `limit` while the node shows signs of life, up to
+    /// `at_most` in total. A slow disk or network then delays the change instead of making it fail.
     pub async fn change_patiently(
         &self,
         change: Change,
@@ -261,8 +266,8 @@ impl Client {
                 }
                 Ok(Err(Rejection::NoLeader { waited: _, why })) => {
                     let no_leader = Rejection::NoLeader { waited: begun.elapsed(), why };
-                    // The next node would not have time to search for a leader, and a timeout would be a less useful
-                    // error.
+                    // Give up now if too little time is left for another node to search for a leader. That attempt
+                    // would end in a timeout, which tells the user less than "no leader".
                     if !may_be_applied && Instant::now() + asked.elapsed() * 2 > until {
                         return Err(no_leader.into());
                     }
@@ -334,7 +339,8 @@ impl Client {
         let sent = |connection: &Connection| connection.stats().udp_tx.datagrams;
         let before = open.map(|(_, connection)| (sent(&connection), connection));
         endpoint.close((CloseCode::Done as u32).into(), b"done");
-        // This waits only for the close packet. The endpoint would not be idle until three round-trip timeouts later.
+        // Wait only until the close packet has been sent. Waiting for the QUIC endpoint to become idle would take three
+        // round-trip timeouts longer.
         let Some((before, connection)) = before else { return };
         let end = Instant::now() + CLOSE_LIMIT;
         tokio::task::yield_now().await;
@@ -380,7 +386,8 @@ impl Client {
         }
     }
 
-    /// A connection to a node that can read `call`. If no such node answers, it is one to any node.
+    /// Returns a connection to a node whose version is new enough for `call`. If no such node answers, it returns a
+    /// connection to an older node.
     async fn connection_for(
         &self,
         call: &Call,
@@ -408,7 +415,8 @@ impl Client {
             }
             current.first
         };
-        // A caller that already has one answer waits less for a second one.
+        // If another endpoint has already answered, the client is only looking for a better answer, so it allows less
+        // time for this dial.
         let limit = if asked.is_empty() { self.dial_limit } else { self.dial_limit.min(SECOND_DIAL) };
         let (index, connection) = Box::pin(self.race(first, until.min(Instant::now() + limit), asked)).await?;
         lock(&self.current).connection = Some((index, connection.clone()));
@@ -436,10 +444,12 @@ impl Client {
             let name = name.clone();
             let start = begun + STAGGER.saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX));
             race.spawn(async move {
-                // Even a timer that is due takes a millisecond.
+                // The first dial skips the sleep, because even a timer that has already expired takes a millisecond to
+                // fire.
                 if turn > 0 {
                     sleep_until(start.min(until)).await;
-                    // On a busy machine, the answer to an earlier dial may be waiting in the socket.
+                    // Wait a moment longer. On a busy machine, the answer to an earlier dial may still lie unread in
+                    // the socket, and would make this dial unnecessary.
                     sleep_until(until.min(Instant::now() + READ_ANSWERS)).await;
                 }
                 let limit = until.saturating_duration_since(Instant::now());
@@ -472,7 +482,7 @@ fn has_port(endpoint: &str) -> bool {
     endpoint.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// The refusal of a call that the node at the other end could not read.
+/// Returns a rejection if the node at the other end of `connection` is too old to decode `call`.
 fn too_old(connection: &Connection, call: &Call) -> Option<Rejection> {
     let feature = quic::speaks_previous_version(connection).then(|| added::beyond_protocol_1(call))??;
     Some(feature.refused_by(identity::PeerName::of(connection).ok()?.node()?))
@@ -495,15 +505,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// If an endpoint has not answered after this time, the next one is dialled too. It is far more than a round trip on a
 /// LAN.
 const STAGGER: Duration = Duration::from_millis(150);
-/// The time to handle the packets that have already arrived.
+/// The pause before a further endpoint is dialled, in which the client reads any answers to its earlier dials.
 const READ_ANSWERS: Duration = Duration::from_millis(2);
 /// If a node has found no leader, the client asks other nodes until this time has passed.
 const ASK_OTHERS_LIMIT: Duration = Duration::from_secs(5);
-/// If a node says within this time that it is busy, the client asks the next one.
+/// If a node answers that it is busy, the client tries the next node, but only within this time after the call began.
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
-/// The time limit for a dial if another endpoint has already given a poor answer.
+/// The time limit for dialling a further endpoint after one has answered that it is busy or has no leader, for example.
 const SECOND_DIAL: Duration = Duration::from_secs(1);
-/// After this time, an attempt of a change goes on only if its node shows signs of life. A node that hangs must not eat the whole limit.
+/// After this time, the client gives up one attempt to send a change, unless the node shows signs of life. A node that
+/// hangs then leaves time to try other nodes.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// The pause between two attempts of a change. An election takes a few hundred milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -1,11 +1,12 @@
-//! Raises the version of the rules that a state follows.
+//! Raises the version of the rules, which determines how the replicated state machine behaves.
 
 use crate::command::{Done, EventKind};
 use crate::state::transition::Transition;
 use crate::versions::{RULES_7, RULES_8};
 
 impl Transition<'_> {
-    /// Switches to a newer version, and converts what the older rules have left.
+    /// Switches the state machine to a newer `version` of its rules, and converts the state that older versions have
+    /// left behind. An older or equal `version` changes nothing.
     pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
             self.mail().skip_used_numbers(version);
@@ -16,9 +17,11 @@ impl Transition<'_> {
             }
             self.cluster.records().head.rules = version;
             if ends_legacy_mail {
-                self.mail().deliver_changed(); // A backup that is being restored is not settled otherwise.
+                // Deliver now, because no follow-up work runs on a backup that is being restored.
+                self.mail().deliver_changed();
             }
-            // Older rules may have left work undone, such as the pools on every node after a restore.
+            // Check every tree, node, member and mailbox once, because older versions may have left work undone. For
+            // example, after a restore they may not have started the children that run on every node.
             if version >= RULES_8 {
                 self.review_everything();
             }

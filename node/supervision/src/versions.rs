@@ -1,5 +1,5 @@
-//! The versions of the rules, and the version that each command needs. A voter cannot read a command of a newer
-//! version.
+//! The versions of the rules, which define how the replicated state machine behaves, and the version that each command
+//! needs. A voter cannot read a command of a version newer than its own.
 
 use pando_protocol::added::{self, Feature};
 use pando_protocol::codec;
@@ -9,20 +9,23 @@ use pando_protocol::spec::ProcessSpec;
 use crate::command::{Command, EndProof};
 use crate::state::cluster::{Cluster, Node};
 
-/// The version with the first changes after the first release, which had version 2. New behavior must be guarded by
-/// [`Cluster::follows`], because voters of the first release apply the same log.
+/// The first version of the state machine's rules after the first release, which had version 2. New behavior must check
+/// the version with [`Cluster::follows`], because older voters apply the same log and must reach the same state.
 pub const RULES_3: u32 = 3;
-/// The version that introduced added fields, safer spec changes and message ids that are never reused.
+/// The version of the rules that allowed new fields in existing encoded types, made spec changes safer, and stopped
+/// reusing message ids.
 pub const RULES_4: u32 = 4;
 /// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
 pub const RULES_5: u32 = 5;
-/// The version that corrected the trials of rolling updates, trial starts after a dependency wait, schedules that
-/// cannot be planned, and changes of parameters.
+/// The version of the rules that fixed four things: the health checks of rolling updates, the start of children that
+/// waited for a dependency, cron schedules whose next time cannot be computed, and changes to the parameters of
+/// templates.
 pub const RULES_6: u32 = 6;
-/// The version that brought cluster ids, children that keep running during an outage, message keys, and the present
-/// rule for failed messages.
+/// The version of the rules that brought cluster ids, children that keep running during an outage, message keys, and
+/// the handling of failed messages that `docs/failed-messages.md` describes.
 pub const RULES_7: u32 = 7;
-/// The version in which every change records all work that can follow from it. See `state/agenda.rs`.
+/// The version of the rules in which each change to a member, node, tree or mailbox automatically queues its follow-up
+/// work, such as placement or delivery. See `state/agenda.rs`.
 pub const RULES_8: u32 = 8;
 
 impl Cluster {
@@ -40,7 +43,7 @@ impl Node {
 }
 
 impl Command {
-    /// Checks that a voter with the rules version `current` can read this command. Pass the version of the state. A
+    /// Checks that every voter can read this command. `current` is the version of the rules that the cluster follows. A
     /// command that needs a newer version is refused with [`Rejection::RulesTooOld`].
     pub fn readable_under(&self, current: u32) -> Result<(), Rejection> {
         if current >= crate::RULES {

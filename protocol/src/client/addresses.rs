@@ -9,9 +9,11 @@ use futures_util::stream::FuturesUnordered;
 /// Each address has this head start before the next one is tried too.
 const HEAD_START: Duration = Duration::from_millis(25);
 
-/// Returns the first attempt that succeeds, or else the last failure. It is `None` if there is no address.
+/// Runs `attempt` for each address, concurrently but with staggered starts. Returns the first success, or else the last
+/// failure. It is `None` if there is no address.
 ///
-/// A name often has an IPv6 address on which nobody answers. That costs only a short head start.
+/// A host name often resolves to an IPv6 address on which nobody answers. Such an address delays the next attempt by
+/// only 25 ms.
 pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,

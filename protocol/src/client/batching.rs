@@ -6,8 +6,9 @@
 //!   no permit is free ──► wait for the answer, or for a permit that another caller releases
 //! ```
 //!
-//! Each write keeps its own sequence number, so the cluster treats it as before. Batching pays because a request costs
-//! far more than a message. Other changes never wait here, so supervision does not queue behind mail.
+//! Each write in a batch keeps its own sequence number, so the cluster treats it as if it had been sent alone. Batching
+//! pays because a request costs far more than a message. Only writes that send messages are batched, so a command such
+//! as a restart never waits behind them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +27,8 @@ use crate::types::rejection::Rejection;
 
 /// The number of batches in progress at once. While the cluster writes one batch, the next one is in transit.
 const PERMITS: usize = 2;
-/// The most writes in one request. Their paths and their refusals then stay far below the size limit of a frame.
+/// The most writes in one batch request. Even with a path or an error for each write, the request and its answer then
+/// stay far below the size limit of a frame.
 const WRITES: usize = 1_024;
 
 /// A shared handle to the writes that wait for a batch.
@@ -42,10 +44,11 @@ struct BatcherState {
 
 #[derive(Debug)]
 struct Queue {
-    /// The waiting writes. There are some only while no permit is free, or a caller is collecting a batch.
+    /// The writes that wait to join a batch. A write waits only while [`PERMITS`] batches are in progress, or while
+    /// another task is about to collect the next batch.
     waiting: VecDeque<WaitingWrite>,
     free: usize,
-    /// Whether a caller holds a permit and has not taken the waiting writes yet.
+    /// Whether a task has got the permit to send the next batch, and has not yet taken the waiting writes into it.
     is_collecting: bool,
 }
 
@@ -58,13 +61,13 @@ struct WaitingWrite {
 /// The notification for a caller that waits.
 #[derive(Debug)]
 enum BatchNotice {
-    /// Another caller's batch included the write, and this is its result.
+    /// Another task has sent the waiting write as part of its batch, and this is the result of that write.
     Answered(Result<Answer, AttemptFailure>),
     /// The caller must send the next batch itself.
     Permit(SendPermit),
 }
 
-/// The right to send one batch. If it is dropped, it goes to the caller that has waited longest.
+/// The right to send one batch of writes. Dropping it passes that right to the task whose write has waited longest.
 #[derive(Debug)]
 struct SendPermit {
     batcher: WriteBatcher,
@@ -79,7 +82,8 @@ impl Default for WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// Returns a permit if one is free, and otherwise queues the write.
+    /// Returns a permit to send a batch if one is free. Otherwise it queues the write, and returns a channel that will
+    /// deliver either the write's result or a permit.
     fn permit_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
         let mut queue = lock(&self.0.queue);
         if queue.acquire_permit() {
@@ -90,7 +94,7 @@ impl WriteBatcher {
         Err(notice)
     }
 
-    /// Gives a free permit to the caller that has waited longest.
+    /// If another batch may be sent now, gives the permit for it to the task whose write has waited longest.
     fn pass_on(&self) {
         let next = {
             let mut queue = lock(&self.0.queue);
@@ -103,7 +107,8 @@ impl WriteBatcher {
             queue.waiting.pop_front()
         };
         if let Some(next) = next {
-            // If that caller has just given up, the permit is dropped again and passes to the next one.
+            // Give the task that has waited longest the permit to send the next batch. If that task has just been
+            // cancelled, `send` fails and drops the permit, whose `Drop` passes it to the next waiting task.
             _ = next.reply.send(BatchNotice::Permit(SendPermit { batcher: self.clone(), is_collecting: true }));
         }
     }
@@ -121,7 +126,8 @@ impl Queue {
 }
 
 impl SendPermit {
-    /// Takes as many waiting writes as fit into one request beside `own`.
+    /// Takes as many waiting writes from the queue as fit into one request together with `own`, the write of the task
+    /// that sends the batch.
     fn take_batch(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
             let mut queue = lock(&self.batcher.0.queue);
@@ -145,7 +151,8 @@ impl Drop for SendPermit {
 }
 
 impl Client {
-    /// Makes one attempt at a write. A write that sends messages is batched with other waiting ones.
+    /// Makes one attempt to send a write to the cluster. If the write enqueues messages, it is batched with other such
+    /// writes that are waiting.
     pub(super) async fn attempt_write(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
         let Some(write) = self.batchable_write(call) else { return self.attempt_call(call, deadlines).await };
         let notice = match self.batcher.permit_or_wait(write) {
@@ -171,7 +178,8 @@ impl Client {
         self.attempt(call, deadlines, &BTreeSet::new()).await.map(|(_, answer)| answer)
     }
 
-    /// Sends `own` in one request with the waiting writes that fit, and passes each caller its answer.
+    /// Sends this task's write `own` in one request with as many waiting writes as fit. Returns the answer to `own`,
+    /// and passes the other answers to the tasks that wait for them.
     async fn send_batch(
         &self,
         mut permit: SendPermit,
@@ -179,7 +187,8 @@ impl Client {
         own: &Write,
         deadlines: Deadlines,
     ) -> Result<Answer, AttemptFailure> {
-        // The answer to a batch wakes many callers. Yielding lets their next messages join this batch.
+        // Yield before collecting the batch. The answer to the previous batch has just woken many tasks, and this lets
+        // them queue their next messages in time to join.
         yield_now().await;
         let others = permit.take_batch(own);
         if others.is_empty() {
@@ -223,7 +232,8 @@ impl Client {
     }
 }
 
-/// Takes the writes from the front that fit into one request beside `own`. Writes whose callers gave up are dropped.
+/// Takes writes from the front of `waiting` for as long as they fit into one request together with the write `own`.
+/// Writes whose result nobody awaits any more are dropped.
 fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<WaitingWrite> {
     let (mut messages, mut bytes) = size(own);
     let mut taken = Vec::new();

@@ -1,8 +1,8 @@
 //! A cluster's own CA and the certificates that it issues, for `pando certs` and `pando dev`.
 //!
-//! A CA is valid for ten years, and a certificate for one year by default. That limits the harm of a leaked key, and
-//! needs `pando certs renew` only once a year. All validity begins a day in the past, so that a slow clock does no
-//! harm.
+//! A CA is valid for ten years, and a certificate for one year by default. One year limits the harm of a leaked key,
+//! without making `pando certs renew` a frequent chore. Both are valid from a day before they are made, so that a
+//! machine whose clock is behind accepts them.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -201,7 +201,8 @@ impl Authority {
         }
         let file = folder.join(CERTIFICATE_FILE);
         let own = identity::read_certificate(&file)?;
-        // Otherwise anyone who can write to the folder could forge a certificate with any name, and have it renewed.
+        // Check that this CA signed the certificate. Otherwise anyone who can write to the folder could forge a
+        // certificate with any name, and have it renewed.
         identity::verify(&self.certificate, &own, folder, identity::end_of(&own))?;
         let names = || IdentityError::Nameless { file, names: identity::dns_names(&own) };
         Ok(PeerName::from_certificates(std::slice::from_ref(&own)).map_err(|_| names())?)
@@ -261,8 +262,8 @@ impl Authority {
         let params = authority_params(cluster)?;
         let certificate = params.self_signed(&key)?;
         create_folder(folder)?;
-        // The key is written first. After a crash, the next run then names the missing file, and nothing has been
-        // signed yet.
+        // Write the key before the certificate. If a crash comes in between, the next run reports the missing
+        // certificate. The key can then be deleted safely, because it has issued nothing yet.
         write_atomically(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
         write_atomically(&folder.join(CA_FILE), &certificate.pem(), 0o644)?;
         let der = certificate.der().clone();
@@ -287,7 +288,8 @@ impl Authority {
             let certificate = file.to_owned();
             return Err(CertsError::AuthorityKeyDoesNotFit { key, certificate });
         }
-        // The subject follows from the cluster's name alone, so the issuer can be had without parsing the certificate.
+        // The CA's subject depends only on the cluster's name, so the issuer can be rebuilt without parsing the CA's
+        // certificate.
         let issuer = Issuer::new(authority_params(cluster)?, key);
         let cluster = cluster.to_owned();
         let validity = CERTIFICATE_VALIDITY;
@@ -320,7 +322,8 @@ impl Authority {
 struct PublicKey(Vec<u8>, &'static SignatureAlgorithm);
 
 impl PublicKey {
-    /// Extracts the key. Pando has used two curves, and the point is at the end of the SubjectPublicKeyInfo.
+    /// Extracts the public key from a certificate. It tries the two curves that Pando has used, P-256 and P-384. The
+    /// key is the last 65 or 97 bytes of the `SubjectPublicKeyInfo`.
     fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let described = EndEntityCert::try_from(certificate).ok()?.subject_public_key_info();
         [(65, &PKCS_ECDSA_P256_SHA256), (97, &PKCS_ECDSA_P384_SHA384)].into_iter().find_map(|(length, algorithm)| {
@@ -343,7 +346,7 @@ impl PublicKeyData for PublicKey {
 fn authority_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(vec![authority_name(cluster)])?;
     params.distinguished_name = subject(&format!("pando CA of {cluster}"));
-    // The CA signs only end certificates, so a stolen certificate cannot sign others.
+    // A path length of 0 forbids intermediate CAs, so no certificate that this CA issues can sign further ones.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = (SystemTime::now() - BACKDATED).into();
@@ -394,7 +397,7 @@ fn check_label(label: &str) -> Result<(), CertsError> {
     if fits_dns && label.parse::<NodeName>().is_ok() { Ok(()) } else { Err(CertsError::BadName(label.to_owned())) }
 }
 
-/// The library's default curve is P-384, which makes each handshake several times slower.
+/// Generates a P-256 key. The library's default curve is P-384, which makes each handshake several times slower.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }

@@ -1,4 +1,5 @@
-//! Decides how long a client waits for one answer. The client stays with a node that still works on the request.
+//! Decides how long a client waits for one answer. The client keeps waiting past its usual time limit while the node
+//! shows signs of life.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use super::frames::{self, Traffic};
 use crate::types::message::{Answer, Call, Channel, Freshness, Query};
 
-/// The time between two checks of an overdue request. The node also has this long to show that it is alive.
+/// While a request is overdue, the client checks at this interval whether the node is still alive. It is also the
+/// timeout of each such check.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The limits of one attempt.
@@ -21,7 +23,8 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Runs `exchange`, which sends `call` over `connection` and reads the answer. Returns `None` if it is given up.
+    /// Runs `exchange`, which sends `call` over `connection` and reads the answer. Returns `None` if `until` has passed
+    /// and the node shows no signs of life, or if `latest` has passed.
     pub(super) async fn wait<T>(
         self,
         connection: &Connection,
@@ -31,7 +34,9 @@ impl Deadlines {
         let mut traffic = Traffic::of(connection);
         let watching = async {
             tokio::time::sleep_until(self.until).await;
-            // A change may wait for slow disks or for the links between the voters. The node ends that wait if the log stalls.
+            // Keep waiting while data moves. Unless the call is a read, also keep waiting while the node answers a
+            // small query, because slow disks or links can delay a change. If the Raft log stalls, the node itself ends
+            // the request.
             while traffic.has_moved() || (!matches!(call, Call::Read { .. }) && answers(connection).await) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -44,7 +49,7 @@ impl Deadlines {
     }
 }
 
-/// Whether the node answers a small question. A refusal counts too.
+/// Checks that the node is alive by sending it a cheap query. Any answer counts, even a refusal.
 async fn answers(connection: &Connection) -> bool {
     let question = Call::Read { query: Query::Cluster, freshness: Freshness::Stale };
     frames::call::<Answer>(connection, Channel::Client, &question, POLL_INTERVAL).await.is_ok()

@@ -45,8 +45,8 @@ pub enum ClientError {
     },
 }
 
-/// If every endpoint answered but the certificates did not match, the advice is about the identity instead of the
-/// endpoints.
+/// The advice to show if no node was reached. If every attempt failed because the certificates did not match, it tells
+/// the user to check the certificate. Otherwise it tells the user to check the endpoints.
 fn advice(tried: &[(String, String)]) -> &'static str {
     if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_certificate_mismatch(why)) {
         "use a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its \

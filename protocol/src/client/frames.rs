@@ -21,8 +21,8 @@ use crate::types::message::Channel;
 /// The most bytes that are read from a stream at once. A reader buffers at most this much beyond one frame.
 const CHUNK: usize = 64 << 10;
 
-/// Queued values are written together up to this many bytes. Every datagram can carry that much (RFC 9000, section 14),
-/// so the reader wakes only once.
+/// Queued values are combined into one write of up to this many bytes. Every QUIC datagram can be that large (RFC 9000,
+/// section 14), so the values arrive together and wake the receiver only once.
 pub const SENT_TOGETHER: usize = 1_200;
 
 /// Why a frame could not be read or written.
@@ -99,7 +99,7 @@ impl FrameBuffer {
         Ok(Some(self.bytes.split_to(length).freeze()))
     }
 
-    /// Whether the buffer is empty, so that the stream may end here.
+    /// Whether no bytes of an unfinished frame are buffered. Only then may the stream end without an error.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -159,7 +159,8 @@ impl FrameReader {
         }
     }
 
-    /// The next bytes as they have arrived, whatever frames they belong to. It is `None` at the end of the stream.
+    /// Returns the next raw bytes of the stream, without regard to frame boundaries. It is `None` at the end of the
+    /// stream.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, FrameError> {
         let has_more = !self.buffer.is_empty() || self.fill().await?;
         Ok(has_more.then(|| self.buffer.bytes.split().freeze()))
@@ -205,7 +206,7 @@ impl FrameReader {
 #[derive(Debug)]
 pub struct FrameWriter {
     stream: SendStream,
-    /// Whether the reader knows only bodies of version 1.
+    /// Whether the other side reads only version 1 of the encoding, which lacks the fields that later releases added.
     is_for_version_1: bool,
     connection: Option<quinn::Connection>,
 }
@@ -216,7 +217,8 @@ impl FrameWriter {
         Self { stream, is_for_version_1: false, connection: None }
     }
 
-    /// A writer that leaves added fields out if the other side of the connection is too old for them.
+    /// A writer for a stream of `connection`. If the other side runs an older protocol version, the writer leaves out
+    /// the fields that this version does not know.
     pub fn on(connection: &quinn::Connection, stream: SendStream) -> Self {
         Self { stream, is_for_version_1: speaks_previous_version(connection), connection: Some(connection.clone()) }
     }
@@ -240,14 +242,15 @@ impl FrameWriter {
         self.send_frames(&frames).await
     }
 
-    /// Writes whole frames that are encoded already. If they hold a demand that the other side is too old for, this
-    /// fails with [`CodecError::TooNew`] before it writes anything.
+    /// Writes whole frames that are encoded already. For a peer with an older protocol version, newer fields are left
+    /// out. If such a field is essential, this fails with [`CodecError::TooNew`] before it writes anything.
     pub async fn send_frames(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         let frames = if self.is_for_version_1 { Cow::Owned(to_version_1(frames)?) } else { Cow::Borrowed(frames) };
         self.send_unchanged(&frames).await
     }
 
-    /// Writes frames as they are, even if the other side cannot read them. Log entries must be the same on every node.
+    /// Writes frames without converting them for an older peer, even if that peer cannot decode them. This is for Raft
+    /// log entries, which must be the same on every node.
     pub async fn send_unchanged(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         Ok(self.stream.write_all(frames).await?)
     }
@@ -292,7 +295,8 @@ fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
     Ok(older)
 }
 
-/// Opens a stream for a channel. Waits silently while the other side allows no more streams: put it under a deadline.
+/// Opens a stream for a channel. This waits for as long as the other side allows no more streams, so call it with a
+/// timeout.
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
     let (mut send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     send.write_all(&[channel as u8]).await?;
@@ -301,8 +305,9 @@ pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(F
     Ok((writer, FrameReader::new(receive)))
 }
 
-/// Sends one request on a new stream, and finishes that stream. The channel byte goes in the same write, which saves a
-/// datagram and a wakeup of the other side. This may wait like [`open`].
+/// Sends one request on a new stream, finishes that stream, and returns the reader for the answer. The byte that names
+/// the channel goes in the same write as the request, which saves a datagram. Like [`open`], this waits while the other
+/// side allows no more streams.
 pub async fn ask(
     connection: &quinn::Connection,
     channel: Channel,

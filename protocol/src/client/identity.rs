@@ -111,8 +111,8 @@ struct Parts {
     derivation: hmac::Key,
 }
 
-/// The unchecked contents of an identity's folder. Comparing two values shows whether the files have changed. It holds
-/// the private key, so it does not implement `Debug`.
+/// The unchecked contents of the CA, certificate and key files in an identity's folder. Comparing two values shows
+/// whether the files have changed. The type does not implement `Debug`, because it holds the private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IdentityFiles {
     folder: PathBuf,
@@ -132,7 +132,8 @@ impl IdentityFiles {
         })
     }
 
-    /// Files with these contents in PEM. Errors name `origin` as their folder.
+    /// Builds the value from PEM texts instead of reading files. Error messages name `origin` as the folder of the
+    /// files.
     pub fn new(origin: &Path, authority: &str, certificate: &str, key: &str) -> Self {
         Self {
             folder: origin.to_owned(),
@@ -333,7 +334,7 @@ pub(super) fn read(file: &Path) -> Result<Vec<u8>, IdentityError> {
     })
 }
 
-// The cause is left out: it may quote bytes of a key.
+// The parser's error is discarded, because it may quote bytes of a private key.
 fn not_pem(file: &Path, expected: &'static str, _: &pem::Error) -> IdentityError {
     IdentityError::NotPem { file: file.to_owned(), expected }
 }
@@ -341,7 +342,8 @@ fn not_pem(file: &Path, expected: &'static str, _: &pem::Error) -> IdentityError
 /// When a certificate expires. It is the Unix epoch if the certificate cannot be parsed.
 pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
     let Ok(parsed) = EndEntityCert::try_from(certificate) else { return UNIX_EPOCH };
-    // webpki reveals the expiry only in the error for an expired certificate, and it checks the time first.
+    // webpki reveals the expiry date only in its error for an expired certificate. So verify the certificate at a time
+    // in the far future. No CA is needed, because webpki checks the time first.
     let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     let algorithms = webpki::ALL_VERIFICATION_ALGS;
     match parsed.verify_for_usage(algorithms, &[], &[], never, KeyUsage::client_auth(), None, None) {
@@ -353,7 +355,8 @@ pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
 /// When the first certificate of a chain was made, in milliseconds since the Unix epoch. It is 0 if that is unknown.
 pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
     let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else { return 0 };
-    // webpki also reveals the start of the validity only in an error.
+    // webpki reveals the start of the validity only in its error for a certificate that is not valid yet. So verify the
+    // certificate at the Unix epoch.
     let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
     match parsed.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, &[], &[], epoch, KeyUsage::client_auth(), None, None) {
         Err(webpki::Error::CertNotValidYet { not_before, .. }) => (not_before.as_secs() + BACKDATED.as_secs()) * 1000,

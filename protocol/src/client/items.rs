@@ -17,8 +17,8 @@ pub struct Items {
 }
 
 impl Items {
-    /// The next item, or `None` at the end of the stream. A stream that follows new items may wait without limit, but
-    /// the connection detects a silent node. This is cancel-safe.
+    /// The next item, or `None` at the end of the stream. This has no timeout, because a stream that follows a log, for
+    /// example, may be idle for long. If the node stops responding, the connection fails. This is cancel-safe.
     ///
     /// [`ClientError::Refused`] means that the node ended the stream with an error, and [`ClientError::Unreachable`]
     /// that the connection was lost.

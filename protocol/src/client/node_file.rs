@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-/// A file with more bytes than this is something else. A real one has about 2,000.
+/// The largest size in bytes of a file that is accepted as a node's setup file. A real one has about 2,000 bytes.
 pub const MAX_NODE_FILE: u64 = 64 << 10;
 
-/// Everything that a machine needs to become a node. It holds a private key, so it has no debug text.
+/// Everything that a machine needs to become a node. The type does not implement `Debug`, because it holds a private
+/// key.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeFile {

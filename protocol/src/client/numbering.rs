@@ -1,8 +1,9 @@
 //! Gives each change a client id and a sequence number, so that a retry applies once.
 //!
-//! The cluster registers a client when its write number 1 arrives. It answers a higher number from an unknown client
-//! with *too late to tell*, because it may have forgotten that client. So the first change goes alone, and others
-//! cannot overtake it. If that change fails, or if the client was idle for long, the client starts again with a new id.
+//! The cluster registers a client when its change number 1 arrives. It refuses a higher number from an unknown client,
+//! because it may have applied that change and then forgotten the client. A client therefore sends no other change
+//! until its first one is answered. If the first change fails, or if the client was idle for long, the client starts
+//! again with a new id.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -36,7 +37,7 @@ struct Numbers {
 enum IdStatus {
     /// The cluster has not confirmed any change with this id.
     New,
-    /// The first change is in progress. The channel closes when it ends.
+    /// The client's first change, which registers its id, is in progress. The channel closes when that change ends.
     Registering(watch::Receiver<()>),
     /// The cluster knows the id.
     Known,
@@ -49,7 +50,8 @@ pub(super) struct Numbered<'n> {
     client: ClientId,
     sequence: u64,
     lowest_unanswered: u64,
-    /// Only the first change has this. Dropping it wakes the changes that wait.
+    /// Only the client's first change holds this sender. Later changes wait until it is dropped, so that they cannot
+    /// reach the cluster before the client is registered.
     first: Option<watch::Sender<()>>,
     is_known: bool,
 }
@@ -62,15 +64,16 @@ impl Numbering {
         Self(Mutex::new(Numbers { id, status, last: 0, unanswered, used: Instant::now() }))
     }
 
-    /// The next sequence number. This waits while the first change is in progress. `draw` returns a new id if one is
-    /// needed.
+    /// Assigns the next sequence number. This waits while the client's first change, which registers its id, is in
+    /// progress. `draw` generates a new client id if one is needed.
     pub(super) async fn next(&self, draw: impl Fn() -> Result<u128, ClientError>) -> Numbered<'_> {
         loop {
             let mut first = match self.begin(&draw) {
                 Ok(numbered) => return numbered,
                 Err(first) => first,
             };
-            // Nothing is ever sent on this channel, so the loop ends when the sender is dropped.
+            // Wait until the client's first change has ended. Nothing is ever sent on this channel, so the loop ends
+            // when that change drops the sender.
             while first.changed().await.is_ok() {}
         }
     }

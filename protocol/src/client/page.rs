@@ -1,8 +1,9 @@
 //! Requests for the web page, and their translation from and to HTTP.
 //!
-//! A browser talks either to a node or to `pando dashboard`. Both use this module, so both make the same checks and send the same
-//! headers. On a stream of [`Channel::Page`](crate::message::Channel::Page), the client sends a [`PageRequest`]. The node
-//! answers at once with a [`PageReceipt`], and then with a [`PageResponse`].
+//! A browser talks either to a node or to `pando dashboard`. Both use this module, so both make the same checks and
+//! send the same headers. To fetch a page from a node, a client sends a [`PageRequest`] on a stream of
+//! [`Channel::Page`](crate::message::Channel::Page). The node answers at once with a [`PageReceipt`], and then with a
+//! [`PageResponse`].
 
 use http::header::{CACHE_CONTROL, COOKIE, HOST, ORIGIN};
 use http::request::Parts;
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// The most bytes in a form, and in the address of a page.
 pub const MAX_FORM: usize = 8 << 10;
-/// The header in which a browser names the version that it shows.
+/// The HTTP header in which a browser sends the version of the page that it shows, so that an unchanged page need not
+/// be sent again.
 const VERSION_HEADER: &str = "pando-version";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
@@ -25,11 +27,13 @@ pub struct PageRequest {
     pub query: String,
     /// The encoded form of a POST request.
     pub form: Option<String>,
-    /// The version that an open page shows. If it is still current, the response is empty.
+    /// The version of the page's content that the browser already shows. If the page has not changed since, the
+    /// response is empty.
     pub version: Option<String>,
 }
 
-/// Says whether a node will answer. It lets a client tell a dead node from a slow page.
+/// A node's immediate acknowledgement of a page request, sent before the page is rendered. It lets a client tell a dead
+/// node from a slow page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PageReceipt {
     /// The response follows.
@@ -146,9 +150,11 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     pairs.find_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// `SameSite` is not enough, because all ports of a host count as one site, and because a certificate needs no cookie.
+/// Refuses a form that was posted from another origin, to prevent cross-site request forgery. A `SameSite` cookie is
+/// not enough, because all ports of a host count as one site, and because a login by client certificate uses no cookie.
 ///
-/// The error is advice for the case that a proxy hides the host. A form of another site cannot set `X-Forwarded-Host`.
+/// The origin may match `Host` or `X-Forwarded-Host`. Trusting the latter is safe, because a form on another site
+/// cannot set headers. If neither matches, the error explains how to configure a proxy.
 fn ensure_same_origin(headers: &HeaderMap) -> Result<(), String> {
     if let Some(site) = header(headers, "sec-fetch-site") {
         return if site == "same-origin" { Ok(()) } else { Err(String::new()) };
@@ -171,7 +177,8 @@ pub fn came_over_https(headers: &HeaderMap) -> bool {
         || header(headers, ORIGIN.as_str()).is_some_and(|origin| origin.starts_with("https://"))
 }
 
-/// Each proxy appends its value, so the first one is about the browser.
+/// The first value of an `X-Forwarded-*` header. Each proxy appends its own value, so the first one describes the
+/// browser's request.
 fn first_forwarded<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     header(headers, name)?.split(',').next().map(str::trim)
 }

@@ -73,10 +73,10 @@ impl<T> NumberMap<T> {
 }
 
 impl<T: Clone> NumberMap<T> {
-    /// The value for this number, for a change.
+    /// A mutable reference to the value for this number.
     pub fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         let (block, at) = place(number);
-        // Check first, so that no shared block is copied for a missing entry.
+        // Check first that the entry exists, because `Arc::make_mut` would copy a shared block even if it does not.
         self.get(number)?;
         Arc::make_mut(self.blocks.get_mut(&block)?)[at].as_mut()
     }
@@ -231,8 +231,8 @@ impl NumberSet {
         true
     }
 
-    /// The last range that begins at or before `number`. The two outer ranges are tried first, because a queue changes
-    /// at its ends.
+    /// The last range of consecutive numbers that begins at or before `number`. The set's highest and lowest ranges are
+    /// checked before a full search, because the set usually serves as a queue and changes at its ends.
     fn row_up_to(&self, number: u64) -> Option<(u64, u64)> {
         let at_end = self.rows.get_max().filter(|(first, _)| *first <= number);
         let at_start = || self.rows.get_min().filter(|(first, last)| (*first..=*last).contains(&number));

@@ -64,7 +64,7 @@ pub struct TaskDeadlines {
 }
 
 impl TaskDeadlines {
-    /// The times at which the rules must wake up, each with its member.
+    /// The deadline and the root path of each task, with the earliest deadline first.
     pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
         &self.timers
     }

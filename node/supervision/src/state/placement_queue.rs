@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::deferred::PlacementRetry;
 use crate::state::groups::Requirements;
 
-/// After a failed try, a large group waits at most this long before it looks for free slots again.
+/// If a large group finds no free slots, it waits at most this long before placement tries it again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The children and groups that wait for a node.
@@ -51,7 +51,7 @@ impl PlacementQueue {
         self.apart.remove(supervisor);
     }
 
-    /// The time until which the queue gets no offer of free slots.
+    /// The time until which placement is paused, so that the waiting children get no slots even if some are free.
     pub fn paused_until(&self) -> Option<Duration> {
         self.paused_until
     }
@@ -71,17 +71,19 @@ impl PlacementQueue {
         self.retry = Some(retry);
     }
 
-    /// Notes that a large group has failed to start.
+    /// Records that a large group has found no free slots, so that placement skips it until the retry delay ends.
     pub(crate) fn delay_start(&mut self, group: Path, now: Duration) {
         self.retry_from(now).waiting.insert(group);
     }
 
-    /// Notes that a large group has failed to leave a drained node.
+    /// Records that a large group has found no slots outside its drained node. Moves off drained nodes then wait until
+    /// the retry delay ends.
     pub(crate) fn delay_moves(&mut self, now: Duration) {
         self.retry_from(now).drains = true;
     }
 
-    /// Notes that a try was skipped during the placement retry delay, so that it is made when the delay ends.
+    /// Records that placement has skipped a large group because its retry delay is still running. Placement will then
+    /// run again when that delay ends.
     pub(crate) fn skip_try(&mut self, now: Duration) {
         self.retry_from(now).skipped = true;
     }
@@ -93,14 +95,14 @@ impl PlacementQueue {
         })
     }
 
-    /// When the queue needs an offer of free slots even if nothing else changes.
+    /// The time at which placement must run again even if nothing else changes, because a pause or a retry delay ends.
     pub(crate) fn next_offer(&self) -> Option<Duration> {
         let retry = self.retry.as_ref().filter(|retry| retry.skipped).map(|retry| retry.until);
         self.paused_until.into_iter().chain(retry).min()
     }
 
-    /// Ends the pause and the placement retry delay if they have expired. Returns whether the queue needs an offer of
-    /// free slots now.
+    /// Clears the queue's pause and the retry delay of large groups if they have expired. Returns whether placement
+    /// must now try the waiting children again.
     pub(crate) fn wake(&mut self, now: Duration) -> bool {
         let needs_offer = self.next_offer().is_some_and(|at| at <= now);
         self.paused_until.take_if(|until| *until <= now);
@@ -109,7 +111,8 @@ impl PlacementQueue {
     }
 }
 
-/// The requirements that no node could meet since slots were last freed, each with the reason. This cache lasts for one command.
+/// A cache of the placement requirements, such as slots and labels, that no node could meet, each with the reason. It
+/// saves a search for other children with the same requirements. It lasts for one command, or until slots are freed.
 #[derive(Default)]
 pub(crate) struct FailedRequests(BTreeMap<Requirements, String>);
 
@@ -126,7 +129,7 @@ impl FailedRequests {
         self.0.insert(requirements, reason);
     }
 
-    /// Forgets the failures of the children below this colocated supervisor.
+    /// Forgets the cached placement failures of the children below this colocated supervisor.
     pub fn forget_colocated(&mut self, supervisor: &Path) {
         self.0.retain(|requirements, _| requirements.together.as_ref() != Some(supervisor));
     }

@@ -34,8 +34,9 @@ impl Cluster {
         self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    /// The update entry of an old worker, if `path` is a spare worker of the same old version. Such a spare has no
-    /// entry of its own, and has the same dependencies as the old workers.
+    /// If `path` is an extra worker (`update.extra`) that runs its pool's old spec, returns the rolling update's entry
+    /// for a regular worker with that spec. The extra worker has no entry of its own, but must wait for the same
+    /// dependencies.
     fn part_of_old_spare(&self, path: &Path) -> Option<&Replacement> {
         if self.rollouts.processes().is_empty() {
             return None;
@@ -74,7 +75,8 @@ impl Cluster {
                 if supervisor.is_pool || member.is_template() {
                     children.any(|worker| self.is_available(&worker))
                 } else {
-                    // The last child usually becomes ready last, which ends the search early.
+                    // Check the children in reverse order. The last one usually becomes ready last, so `all` can stop
+                    // early.
                     children.rev().all(|child| self.is_available(&child) || self.stays_cron_job(&child))
                 }
             }
@@ -97,8 +99,9 @@ impl Cluster {
             || self.is_tried_by_a_restart(path)
     }
 
-    /// Whether the worker is a spare, or its pool is in a planned restart. A restart may pick up a broken secret, and
-    /// the resulting crashes must not stop the workers that still serve.
+    /// Whether the worker is a temporary extra worker (`update.extra`), or its pool is in a rolling restart. Its
+    /// crashes must then not escalate. Restarted workers may crash on a broken secret, for example, and an escalation
+    /// would also stop the workers that are still healthy.
     fn is_tried_by_a_restart(&self, worker: &Path) -> bool {
         let turns = &self.index.turns;
         !turns.is_idle()
@@ -112,7 +115,8 @@ impl Cluster {
         if let Work::Pool(pool) = &child.work { Some(pool.count) } else { None }
     }
 
-    /// The budget that only the crashes of this process count against. An isolated process gets a copy of its supervisor's.
+    /// The restart budget of this process alone, if it has one. That is the `intensity` in its spec. Without that key,
+    /// a process that fails without escalating gets a budget as large as its supervisor's.
     pub(crate) fn own_budget(&self, path: &Path) -> Option<Intensity> {
         let copy = || Some(self.supervisor(&self.is_isolated(path).then(|| path.parent())??)?.intensity);
         self.process(path)?.spec.intensity.or_else(copy)

@@ -1,4 +1,5 @@
-//! The service ports and fixed ports of each tree. Every node listens on a service port, so nothing else may have it.
+//! An index of the ports that each tree uses: those of its services, and the fixed port numbers of its children. Every
+//! node listens on each service port, so no other service or child may use that port.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -38,7 +39,7 @@ impl PortIndex {
         self.0.values().flat_map(|tree| &tree.services)
     }
 
-    /// The port and the terms, such as the allowed clients, of each service whose spec sets terms.
+    /// The port and the connection rules, such as the allowed clients, of each service whose spec sets such rules.
     pub fn terms(&self) -> impl Iterator<Item = &(u16, ServiceTerms)> {
         self.0.values().flat_map(|tree| &tree.terms)
     }

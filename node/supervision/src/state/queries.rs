@@ -7,9 +7,9 @@ use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, Node, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
 };
 
-/// Whether a member runs or will run. Neither it nor a supervisor above it may be stopped by an operator, removed, or
-/// ended for good. An ended member still counts if its supervisor is not up, because it starts again with that
-/// supervisor.
+/// Whether a member runs or will run. This is false if the member or a supervisor above it was stopped by an operator,
+/// is being removed, or has ended for good. An end is final only while the member's supervisor is up, because a
+/// supervisor that starts again also starts its ended children.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule | DownReason::Failed));
@@ -80,8 +80,8 @@ pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
     member.down_reason() == Some(reason)
 }
 
-/// Whether the later members of a group may start. This member must be ready with everything below it, or be down on
-/// purpose.
+/// Whether this member lets the members after it in its group start. It does if it is ready with everything below it,
+/// or if it is down on purpose.
 pub fn is_settled(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return true };
     match &member.body {

@@ -58,7 +58,7 @@ impl ClientReplies {
 
     /// The position of a sequence number, or else the position at which to insert it.
     fn place(&self, sequence: u64) -> Result<usize, usize> {
-        // Most lookups are for a new request, which needs no search.
+        // Most lookups are for a new request. Its number is higher than all stored ones, so no search is needed.
         if self.last() < Some(sequence) {
             return Err(self.0.len());
         }

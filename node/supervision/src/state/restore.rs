@@ -12,7 +12,7 @@ use crate::state::cluster::Cluster;
 pub struct UnfinishedRestore {
     /// The progress of the restore.
     pub progress: RestoreProgress,
-    /// The parts of the backup that have arrived. No rule reads them before the last step.
+    /// The cluster state from the backup, as far as it has arrived. It has no effect until the restore finishes.
     pub staged: Cluster,
 }
 
@@ -30,8 +30,8 @@ pub struct RestoreProgress {
     pub of_tree: Option<BackupMoment>,
 }
 
-/// When a backup was saved, relative to the time of the restoring cluster. It takes two values, because the backup may
-/// be older than that cluster.
+/// When a backup was saved, in the time of the cluster that restores it. The moment is `begun - age`. Both values are
+/// stored, because the difference is negative if the backup is older than that cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMoment {
     /// The cluster time at which the restore began.

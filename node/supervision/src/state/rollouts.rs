@@ -25,7 +25,8 @@ pub struct Rollouts {
 /// One rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// The pace of the update. A revert keeps the pace of the spec that it undoes.
+    /// The settings of the key `update`, such as how many processes are replaced at once. A revert uses the settings of
+    /// the spec that it undoes.
     pub policy: UpdatePolicy,
     /// Whether the update restores an earlier spec. Such an update is never reverted automatically.
     pub is_revert: bool,
@@ -44,15 +45,17 @@ pub struct Replacement {
     pub order: u32,
     /// The progress of the replacement.
     pub stage: ReplacementStage,
-    /// The number of times that the process has crashed after it had passed its trial.
+    /// The number of times that the new version of the process has failed after the update had accepted it as healthy.
     pub relapses: u32,
-    /// The run of the old version while it stops. The trial period begins when that run ends.
+    /// The run of the old version while it is still stopping. The time that the new version has to become healthy
+    /// counts from the end of this run.
     #[serde(default, with = "added::ReplacedRun")]
     pub old_run: Option<Incarnation>,
     /// How many runs of the new version have ended in a row before they were ready.
     #[serde(default, with = "added::UnreadyRuns")]
     pub unready_runs: u32,
-    /// The dependencies that the old version does not wait for: new ones, and those that had finished their work for it.
+    /// The dependencies in the new spec that the process ignores while it still runs its old version. They are those
+    /// that the new spec adds, and those that had already finished successfully when the new spec was applied.
     #[serde(default, with = "added::ExcusedDependencies")]
     pub excused: BTreeSet<Path>,
 }
@@ -71,14 +74,15 @@ pub enum ReplacementStage {
     Outdated {
         /// Whether the process is down anyway. It is then replaced first.
         is_down: bool,
-        /// Whether the old spec has been reverted, or comes from an update that never finished.
+        /// Whether the spec that the process still has may be broken, because it is being reverted or comes from an
+        /// update that never finished.
         is_unproven: bool,
     },
     /// The process has the new spec, but has not been healthy for long enough.
     OnTrial {
-        /// The cluster time at which the update fails if the process has not passed.
+        /// The cluster time at which the update fails, unless the process has been healthy for long enough by then.
         deadline: Duration,
-        /// The healthy run, and the cluster time at which it passes if it stays healthy.
+        /// The current run if it is healthy, and the cluster time at which it will have been healthy for long enough.
         passes: Option<(Incarnation, Duration)>,
     },
     /// The process has been healthy for long enough, or is not meant to run.
@@ -89,7 +93,8 @@ pub enum ReplacementStage {
 pub(crate) struct RolloutQueues {
     /// The outdated processes, in the order in which they are replaced.
     pub outdated: OrdSet<(bool, u32, Path)>,
-    /// The processes on trial, by the time at which they pass or fail.
+    /// The updated processes that have not been healthy for long enough yet. They are ordered by the time at which the
+    /// update will accept them or give up on them.
     pub on_trial: OrdSet<(Duration, Path)>,
     pub passed: OrdSet<Path>,
 }
@@ -99,7 +104,7 @@ impl RolloutQueues {
         self.outdated.len() + self.on_trial.len() + self.passed.len()
     }
 
-    /// Adds the entry of a process if it is missing, and removes it otherwise.
+    /// Adds a process to the queue for its stage of the update, or removes it if it is already in that queue.
     fn toggle(&mut self, path: Path, replacement: &Replacement) {
         fn toggle<T: Ord + Clone>(set: &mut OrdSet<T>, entry: T) {
             if set.remove(&entry).is_none() {
@@ -129,12 +134,13 @@ impl Rollouts {
         &self.processes
     }
 
-    /// The processes of each update by their stage. The key is the member that has the key `update`.
+    /// The processes of each rolling update, grouped by their stage. The map is indexed by the path of the member whose
+    /// spec has the key `update`.
     pub(crate) fn queues(&self) -> &OrdMap<Path, RolloutQueues> {
         &self.queues
     }
 
-    /// The times at which the rules must wake up, each with its member.
+    /// The times at which rolling updates must be checked again, each with the member that has the key `update`.
     pub(crate) fn timers(&self) -> &OrdSet<(Duration, Path)> {
         &self.timers
     }
@@ -144,7 +150,8 @@ impl Rollouts {
         self.processes.get(path).map(|replacement| replacement.stage)
     }
 
-    /// Whether a process runs a version that may be broken. Its crashes then spend no shared budget.
+    /// Whether a process runs a version that may be broken, because the rolling update to that version has not
+    /// finished. Its crashes then do not count against its supervisor's restart budget.
     pub fn is_unproven(&self, path: &Path) -> bool {
         self.stage(path).is_some_and(|stage| !matches!(stage, ReplacementStage::Outdated { is_unproven: false, .. }))
     }

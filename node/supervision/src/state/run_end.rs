@@ -13,13 +13,13 @@ pub(crate) enum RunEnd {
     Exited {
         /// How the process ended.
         exit: Exit,
-        /// The numbers of the deliveries that a worker had started and not settled.
+        /// If the process was a worker, the delivery numbers of the messages that it had started but not finished.
         started: Vec<u64>,
     },
-    /// The runner has promised that the run never started and never will.
+    /// The node has confirmed that it never started the run and never will.
     NeverStarted,
-    /// The node stopped the run when it shut down, and proved that later. The child is not placed again for
-    /// `start_delay`.
+    /// The node stopped the run during its own shutdown, and the cluster learned of that only later. The child waits
+    /// for `start_delay` before it is placed again.
     Stopped { start_delay: Duration },
     /// The run's session is over. The child is not placed again for `start_delay`.
     Lost { how: String, start_delay: Duration },

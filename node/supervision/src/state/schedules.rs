@@ -39,7 +39,8 @@ impl ScheduledMail {
     }
 }
 
-/// Identifies a schedule across specs. A new payload or position in the list leaves it the same schedule.
+/// Identifies a cron schedule across changes of the spec. A schedule keeps its id if only its payload or its position
+/// in the spec's list changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ScheduleId {
     /// The path of the mailbox or job that the schedule belongs to.
@@ -48,9 +49,11 @@ pub struct ScheduleId {
     pub cron: Arc<str>,
     /// The time zone.
     pub zone: Arc<str>,
-    /// How many schedules before it have the same mailbox, expression and zone.
+    /// Tells apart schedules with the same mailbox, cron expression and time zone. The first has 0, the second 1, and
+    /// so on.
     pub twin: u32,
-    /// Whether the schedule starts a job. This is needed because a closed mailbox may have the same path as a job.
+    /// Whether the schedule starts a job instead of sending messages. The path alone cannot tell, because the mailbox
+    /// of a removed worker may remain at the path of a new job.
     #[serde(default, with = "added::JobSchedule")]
     pub is_of_job: bool,
 }
@@ -71,12 +74,12 @@ pub struct Schedule {
 /// The progress of a schedule: the times that have been handled, and the next one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulePosition {
-    /// All times up to this one have been dealt with.
+    /// The wall-clock time up to which all scheduled times have been fired or skipped.
     pub handled: u64,
     /// The first scheduled time after `handled`.
     pub next: NextTime,
-    /// When the leader last failed to compute `next`, or 0. The scheduled times after `handled` still have to be
-    /// handled.
+    /// When the leader last failed to compute the schedule's next time, or 0 if it has not failed. A failure does not
+    /// advance `handled`, so the scheduled times after `handled` are not forgotten.
     #[serde(default, with = "added::PlanFailedAt")]
     pub failed_at: u64,
 }
@@ -92,12 +95,12 @@ pub enum NextTime {
     Failed(String),
 }
 
-/// The wait before the leader tries again to compute a next time. A retry can help, because a new leader may know the
-/// time zone.
+/// How long the leader waits after it has failed to compute the next time of a cron schedule. A retry can succeed,
+/// because another node may be the leader by then, and may know a time zone that this one lacks.
 pub const RETRY_MILLIS: u64 = 60_000;
 
 impl SchedulePosition {
-    /// The latest reading of a leader's clock that this position depends on.
+    /// The latest wall-clock time at which a leader has advanced this schedule or failed to compute its next time.
     pub fn latest(&self) -> u64 {
         self.handled.max(self.failed_at)
     }
@@ -119,7 +122,8 @@ pub struct Timetable {
     pub schedules: OrdMap<ScheduleId, Arc<Schedule>>,
     /// The schedules, ordered by when the leader has to check them next.
     pub by_due: OrdSet<(u64, ScheduleId)>,
-    /// The schedules by [`SchedulePosition::latest`]. This finds those that a wrong clock has moved ahead.
+    /// The schedules, ordered by when a leader last worked on them ([`SchedulePosition::latest`]). If that time is far
+    /// in the future, the leader's clock was wrong, and the schedule has to be set back.
     pub by_handled: OrdSet<(u64, ScheduleId)>,
     /// The mailboxes, ordered by the due time of their first scheduled message.
     pub mailboxes: OrdSet<(u64, Path)>,
@@ -167,8 +171,9 @@ impl Timetable {
         self.by_handled.remove(&(old.position.latest(), id.clone()));
     }
 
-    /// Updates the entry of a mailbox in `mailboxes`. A mailbox has none during a bulk operation, so no message becomes
-    /// due then. Otherwise a message could escape a cancellation, or be caught by a purge that was not meant for it.
+    /// Updates the time at which the timetable wakes a mailbox for its first scheduled message. During a bulk
+    /// operation, such as a purge or a cancellation, the mailbox is not woken. A message that entered the queue then
+    /// could escape the cancellation of scheduled messages, or be deleted by an earlier purge of the queue.
     pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
         let new = mailbox.scheduled.by_time.get_min().map(|(due, _)| *due).filter(|_| mailbox.sweeps.is_empty());
         let old = std::mem::replace(&mut mailbox.scheduled.timer, new);
@@ -187,7 +192,8 @@ impl Timetable {
 pub struct ScheduleStep {
     /// The schedule to advance.
     pub id: ScheduleId,
-    /// The expected position. The step applies only if the schedule still has it, so no time can fire twice.
+    /// The position that the leader saw. The step applies only if the schedule still has this position, so a repeated
+    /// step cannot fire the same scheduled time twice.
     pub from: SchedulePosition,
     /// The position after the step.
     pub to: SchedulePosition,

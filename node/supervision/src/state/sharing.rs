@@ -8,7 +8,8 @@ use pando_protocol::spec::{ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 use crate::state::cluster::{Body, Cluster, Member};
 
-/// Makes each process spec in `tree` point to an equal one of its existing member or of the previous sibling.
+/// Saves memory by sharing equal process specs. Each process in `tree` reuses the `Arc` of the existing member at its
+/// path, or of its previous sibling, if that spec is equal to its own.
 pub(crate) fn share(tree: &mut TreeSpec, cluster: &Cluster) {
     share_below(&Path::root(&tree.name), &mut tree.root, cluster);
 }

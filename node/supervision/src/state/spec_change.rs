@@ -6,17 +6,19 @@ use std::sync::Arc;
 use pando_protocol::ids::Path;
 use pando_protocol::spec::ProcessSpec;
 
-/// The last comparison of two process specs. The workers of a pool share a spec of up to 64 KiB, which is compared only once.
+/// Caches the last pair of process specs that was compared, and the keys in which they differ. All workers of a pool
+/// share one spec of up to 64 KiB, so one comparison serves them all.
 #[derive(Default)]
 pub(crate) struct Compared {
     pub specs: Option<[Arc<ProcessSpec>; 2]>,
     pub keys: Vec<String>,
 }
 
-/// The exceptions for single members while a new spec is applied.
+/// The members that do not follow a new spec at once, while that spec is being applied. They either start later, or
+/// keep their old spec for a rolling update.
 #[derive(Default)]
 pub(crate) struct SpecChange {
-    /// The added members that must wait until the removed ones have ended.
+    /// The members that the new spec adds, and that may start only after the tree's removed members have ended.
     postponed: BTreeSet<Path>,
     /// The processes that keep this old spec until a rolling update replaces them.
     kept_back: BTreeMap<Path, Arc<ProcessSpec>>,

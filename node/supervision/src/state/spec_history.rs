@@ -18,11 +18,13 @@ pub const SPECS_KEPT: usize = 10;
 pub struct KeptSpec {
     /// The number of the spec within its tree, counted from 1.
     pub number: u64,
-    /// The wall-clock time at which the spec was applied. It is `None` if older rules applied it.
+    /// The wall-clock time at which the spec was applied. It is `None` if the spec dates from a version of Pando that
+    /// kept no history of specs.
     pub applied: Option<u64>,
-    /// The spec, with the pool sizes that it had last.
+    /// The spec. If a pool was scaled while this spec was current, it has the pool's last size.
     pub spec: Arc<TreeSpec>,
-    /// The number of the spec that a revert restores, which is the last earlier spec that was complete.
+    /// The number of the spec that a revert from this one restores. That is the last earlier spec whose rolling updates
+    /// had all finished.
     pub previous: Option<u64>,
     /// Whether the tree has this spec now.
     pub is_current: bool,
@@ -44,7 +46,8 @@ impl WorkingState<'_> {
         let previous = current.and_then(|kept| if kept.is_complete { Some(kept.number) } else { kept.previous });
         let number = all.last().map_or(1, |newest| newest.number + 1);
         if all.len() >= SPECS_KEPT {
-            // However many broken specs follow it, the last complete one stays.
+            // The history is full, so drop its oldest spec. If a revert would return to that spec, drop the second
+            // oldest instead, so that a series of broken specs cannot push out the last good one.
             all.remove(usize::from(Some(all[0].number) == previous));
         }
         all.push(KeptSpec { number, applied: Some(wall), previous, ..KeptSpec::first(spec.clone()) });
@@ -73,7 +76,8 @@ impl Cluster {
         self.trees.values().chain(former.map(|kept| &kept.spec))
     }
 
-    /// The kept specs of a tree, the oldest first. A tree that older rules applied has only its current spec.
+    /// The history of a tree's specs, the oldest first. If the tree dates from a version of Pando that kept no history,
+    /// the list has only its current spec.
     pub(crate) fn specs_of(&self, tree: &TreeName) -> Vec<KeptSpec> {
         let only = |spec: &Arc<TreeSpec>| vec![KeptSpec { is_complete: true, ..KeptSpec::first(spec.clone()) }];
         self.spec_history.get(tree).cloned().or_else(|| self.trees.get(tree).map(only)).unwrap_or_default()

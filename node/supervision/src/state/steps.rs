@@ -1,4 +1,5 @@
-//! Limits the work of one command. Timers continue the rest, so that other commands get their turn in between.
+//! Splits long work into *steps*. One command does a limited amount of work, and a timer continues the rest, so that
+//! other commands can be applied in between.
 //!
 //! Work is counted, not timed, so every voter stops at the same point. One unit is the work of moving one message.
 
@@ -11,14 +12,17 @@ use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_3, RULES_4};
 
-/// The units of work after which a step ends. The largest batch of messages can still be delivered in one step.
+/// The most units of work that the state machine does before it defers the rest and lets other commands run. Moving one
+/// message costs one unit, and this limit is large enough to deliver the largest batch of messages at once.
 const STEP: usize = 12_000;
-/// The units of work for starting or placing one child, or for firing one timer.
+/// The cost of starting or placing one child, or of firing one timer, in the units that limit the work of one command.
+/// Moving one message costs one unit.
 pub(crate) const CHILD: usize = 6;
 /// The cluster time between two steps.
 pub(crate) const NEXT_STEP: Duration = Duration::from_millis(1);
 
-/// A supervisor with more members than this is too large to be visited for every event.
+/// A supervisor with more members than this counts as large. Placement avoids visiting all its members after every
+/// event, because that would be too slow.
 pub(crate) const LARGE: usize = 200;
 
 /// The number of children that one step handles.
@@ -32,12 +36,14 @@ pub(crate) fn is_large(cluster: &Cluster, path: &Path) -> bool {
 }
 
 impl Transition<'_> {
-    /// Resets the count of work. Timers, placement and delivery each get a step, so that none of them starves another.
+    /// Begins a step, which is a limited amount of work, by resetting the work counter. Timers, placement and message
+    /// delivery each get a step of their own, so that none of them starves the others.
     pub fn begin_step(&mut self) {
         self.work = 0;
     }
 
-    /// Counts work towards the limit of this step.
+    /// Adds to the work counter. Once the counter reaches [`STEP`], further work is deferred so that other commands can
+    /// run.
     pub fn count_work(&mut self, units: usize) {
         self.work += units;
     }

@@ -7,7 +7,8 @@ use equivalent::{Comparable, Equivalent};
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{ChildId, Path, TreeName, compare_texts};
 
-/// The name that sorts before all others. A range cannot begin at `/a` itself, because `/a-b` sorts between `/a` and `/a/b`.
+/// The child name that sorts before all others. A scan of the paths below `/a` begins at the child with this name. It
+/// cannot begin at `/a` itself, because the unrelated `/a-b` sorts between `/a` and `/a/b`.
 static LEAST_NAME: LazyLock<ChildId> = LazyLock::new(|| "-".parse().unwrap_or_else(|_| unreachable!("a legal name")));
 
 /// The paths of `set` at and below `top`.
@@ -30,12 +31,12 @@ pub(crate) fn upwards(path: &Path) -> impl Iterator<Item = Path> + use<> {
     std::iter::successors(Some(path.clone()), Path::parent)
 }
 
-/// The name of the child of `top` at or below which `path` lies.
+/// The name of the direct child of `top` that leads to `path`. For `/a/b/c` and the top `/a`, that is `b`.
 pub(crate) fn name_below<'a>(path: &'a Path, top: &Path) -> Option<&'a str> {
     path.as_str().strip_prefix(top.as_str())?.strip_prefix('/')?.split('/').next()
 }
 
-/// Finds a path or a name in a map by its text, which saves the allocation of a key.
+/// A borrowed lookup key for maps whose keys are paths or names. It avoids allocating an owned key for each lookup.
 pub(crate) struct ByText<'a>(pub &'a str);
 
 macro_rules! found_by_text {

@@ -12,9 +12,10 @@ use crate::state::text::human;
 
 /// A child that has run for longer than this is not blamed for the loss of its node.
 pub(crate) const LONGEST_FUSE: Duration = Duration::from_secs(10 * 60);
-/// Two losses within this time may have a common cause. It covers an election and a few leases.
+/// Two node losses within this time may have a common cause, so they prove nothing about a single child. The time
+/// covers an election and a few leases.
 pub(crate) const SAME_OUTAGE: Duration = Duration::from_secs(10);
-/// Evidence expires if nothing is added for this long.
+/// The evidence that a child takes its nodes down expires if the child is in no further node loss for this long.
 const EXPIRES: Duration = Duration::from_secs(60 * 60);
 
 /// What the cluster remembers in order to decide whether a child caused the next node loss.
@@ -22,7 +23,8 @@ const EXPIRES: Duration = Duration::from_secs(60 * 60);
 pub struct LossWatch {
     /// When a node was last lost.
     pub last_loss: Option<Duration>,
-    /// The children that are suspected of causing node losses. Some of them may have been cleared since the last loss.
+    /// The children that were suspected of causing node losses when a node was last lost. The suspicion against some of
+    /// them may have been dropped since.
     pub suspects: BTreeSet<Path>,
 }
 
@@ -31,7 +33,8 @@ pub struct LossWatch {
 pub struct LossEvidence {
     /// The runs that count as evidence, the oldest first.
     pub runs: Vec<FatalRun>,
-    /// The number of trial runs that ended with a node loss, including those that proved nothing.
+    /// The number of node losses during trials, including inconclusive ones. A trial is a run of a suspected child that
+    /// Pando places apart from other suspected children, to see whether its node is lost again.
     pub trials: u32,
     /// Whether the child was quarantined for this evidence.
     pub is_convicted: bool,
@@ -46,12 +49,13 @@ pub struct FatalRun {
     pub at: Duration,
     /// The time from the start of the run to the loss.
     pub ran: Duration,
-    /// Whether the run was a trial, no other suspect ran on the node, and no other node was lost at about that time.
+    /// Whether only this child can explain the node loss. Pando had started the run to test the child, no other
+    /// suspected child ran on that node, and no other node was lost at about the same time.
     pub alone: bool,
 }
 
 impl LossEvidence {
-    /// The time that a run must last to refute the evidence.
+    /// How long a new run of the child must last to show that the child does not take its node down.
     pub(crate) fn refuted_after(&self) -> Duration {
         let longest = self.runs.iter().map(|run| run.ran).max().unwrap_or_default();
         (longest * 2 + SAME_OUTAGE).min(LONGEST_FUSE)
@@ -62,7 +66,7 @@ impl LossEvidence {
         self.runs.iter().map(|run| &run.node).collect()
     }
 
-    /// The nodes that were lost while the child was tried alone.
+    /// The nodes that were lost while Pando tested this child on them, apart from all other suspected children.
     pub(crate) fn nodes_of_trials(&self) -> BTreeSet<&NodeName> {
         self.runs.iter().filter(|run| run.alone).map(|run| &run.node).collect()
     }
@@ -84,7 +88,8 @@ impl Cluster {
         self.head.loss_watch.suspects.get(path).and_then(|path| self.evidence(path))
     }
 
-    /// The evidence against a child, unless it is refuted, has expired or has led to a quarantine already.
+    /// The evidence that a child takes its nodes down. It is `None` if the current run has lasted long enough to refute
+    /// that evidence, if the evidence has expired, or if it has already led to a quarantine.
     pub(crate) fn evidence(&self, path: &Path) -> Option<&LossEvidence> {
         let (evidence, now) = (self.member(path)?.fatal_runs.as_deref()?, self.head.now);
         let is_refuted = self.run(path).and_then(|run| run.lasted(now)) > Some(evidence.refuted_after());
@@ -98,8 +103,8 @@ impl Member {
         self.fatal_runs.as_deref().filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
     }
 
-    /// Records that a run has ended without a node loss. That clears the suspicion, unless a group restart cut the run
-    /// short.
+    /// Records that a run has ended without a node loss, so the child is no longer suspected of taking nodes down. The
+    /// suspicion stays if a group restart stopped the run too early to prove anything.
     pub(crate) fn node_survived(&mut self, run: &Run, ran: Duration) {
         let is_refuted = self.fatal_runs.as_ref().is_some_and(|evidence| ran > evidence.refuted_after());
         if is_refuted || run.stopping != Some(StopReason::Group) {
@@ -107,7 +112,7 @@ impl Member {
         }
     }
 
-    /// Forgets the evidence, unless it explains a quarantine.
+    /// Forgets the evidence that this child takes its nodes down, unless the child is quarantined for that evidence.
     pub(crate) fn clear_suspicion(&mut self) {
         if self.conviction().is_none() {
             self.fatal_runs = None;
@@ -116,7 +121,7 @@ impl Member {
 }
 
 impl Run {
-    /// The longest time for which the process may have been running. It is `None` while the run waits out its delay.
+    /// An upper bound on how long the process has been running. It is `None` if the run's start delay is not over yet.
     pub(crate) fn lasted(&self, now: Duration) -> Option<Duration> {
         now.checked_sub(match self.stage {
             Stage::Assigned => self.since + self.delay,

@@ -1,4 +1,5 @@
-//! Pieces of the texts in events and histories. These texts are state, so a change needs a new version of the rules.
+//! Formats lists, counts and durations for the texts in events and histories. These texts are replicated state, and all
+//! voters must produce the same ones. A change of wording therefore needs a new version of the state machine's rules.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use pando_protocol::spec::Intensity;
 use crate::state::cluster::Cluster;
 use crate::versions::{RULES_3, RULES_4};
 
-/// A list of members for a stored text. It is shortened from version 3 of the rules on.
+/// Joins names with commas, for a text that is stored in the state. From version 3 of the rules on, a long list is cut
+/// short and ends in "and N more".
 pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToString>) -> String {
     if cluster.follows(RULES_3) {
         return first_few(names);
@@ -15,8 +17,8 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
     names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// A number with its noun, for a stored text. `[a|b]` stands for singular and plural, as in `[child is|children are]`.
-/// Before version 4, the rules always use the plural.
+/// Formats a count with its noun. In `words`, `[a|b]` gives the singular and the plural, so `crash[|es]` yields
+/// `1 crash` or `2 crashes`. Before version 4 of the rules, the plural is always used.
 pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> String {
     let count = count.to_string();
     let is_one = count == "1" && cluster.follows(RULES_4);

@@ -16,17 +16,18 @@ use crate::state::spec_change::SpecChange;
 use crate::state::working_state::WorkingState;
 use crate::versions::{RULES_7, RULES_8};
 
-/// The context of all rules that change members or nodes. Each of its parts keeps its own fields private.
+/// The context in which one command from the Raft log is applied: the cluster state, the events so far, the follow-up
+/// work and some caches. All code that changes members or nodes works through it.
 pub(crate) struct Transition<'a> {
     pub cluster: WorkingState<'a>,
     pub agenda: Agenda,
     /// What placement has already tried in vain.
     pub failed_requests: FailedRequests,
-    /// What the spec that is being applied means for single members.
+    /// The members that start later or keep their old spec, while a new spec is being applied.
     pub spec_change: SpecChange,
     pub(super) colocation: ColocationCache,
     pub(super) stale: StaleEntries,
-    /// The work done so far, in the units of `steps.rs`.
+    /// The work done so far. Once it reaches `steps::STEP`, further work is deferred so that other commands can run.
     pub(super) work: usize,
     events: Vec<Event>,
     wall: u64,
@@ -67,17 +68,19 @@ impl<'a> Transition<'a> {
         self.colocation.is_true(&self.cluster)
     }
 
-    /// The parts that the rules for mailboxes work on: the state, the events, the work done and the agenda.
+    /// Borrows the four things that the mailbox code changes: the cluster state, the events, the work counter and the
+    /// list of follow-up work.
     pub fn parts_for_mail(&mut self) -> (&mut Cluster, &mut Vec<Event>, &mut usize, &mut Agenda) {
         (self.cluster.0, &mut self.events, &mut self.work, &mut self.agenda)
     }
 
-    /// Adds an event with a stored sentence, as rules version 6 does. New events use [`Self::report`].
+    /// Adds an event whose text is stored in the state, as all events were up to version 6 of the rules. New kinds of
+    /// events use [`Self::report`], which stores only their facts.
     pub fn event(&mut self, kind: EventKind, path: Option<&Path>, node: Option<&NodeName>, text: String) {
         self.events.push(self.cluster.0.add_event(kind, path, node, text, None, self.wall));
     }
 
-    /// Adds an event whose sentence is written when somebody reads it.
+    /// Adds an event that stores only structured facts. Its text is generated from them when the event is read.
     pub fn report(&mut self, path: &Path, node: Option<&NodeName>, facts: EventFacts) {
         self.events.push(self.cluster.0.add_event(
             facts.kind(),
@@ -99,7 +102,8 @@ impl<'a> Transition<'a> {
         &self.events
     }
 
-    /// Edits the events from the position `first` on, and their copies in the state.
+    /// Applies `edit` to the events of this command from the index `first` on, and to their copies in the cluster
+    /// state.
     pub fn edit_events(&mut self, first: usize, edit: impl Fn(&mut Event)) {
         for event in &mut self.events[first..] {
             edit(event);

@@ -1,4 +1,5 @@
-//! Whether planned work may stop a run that serves. See `docs/rolling-updates.md#planned-work`.
+//! Decides whether a healthy run may be stopped now for planned work: an update, a restart, a drain or a move. See
+//! `docs/rolling-updates.md#planned-work`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use crate::versions::RULES_7;
 /// The search for a cycle of dependencies gives up after this many members, and then assumes that there is one.
 const MAX_WAITERS: usize = 64;
 
-/// Why a run that serves is not stopped yet.
+/// Why a healthy run must wait before it is stopped for an update, a restart or a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// This worker of the same pool does not serve, or is on trial in an update.
+    /// This other worker of the same pool is unavailable, or was just updated and has not been healthy for long enough.
     Away(Path),
     /// The worker that was last restarted or moved must stay healthy until this time.
     Rest(Duration),
@@ -28,7 +29,7 @@ pub(crate) enum Obstacle {
     Spare(Path),
     /// The next run could not start, because this dependency is not ready.
     Dependency(Path),
-    /// The run at this path depends on the waiting run, and leaves the drained node first.
+    /// The run at this path depends on the run that is to be stopped, so it must leave their drained node first.
     Dependent(Path),
     /// The files of this child have not arrived at this node. The text is the error of the last fetch, if it failed.
     Files(Path, NodeName, Option<String>),
@@ -40,7 +41,8 @@ pub(crate) fn pool_of<'c>(cluster: &'c Cluster, worker: &Path) -> Option<&'c Pat
     cluster.above(worker).next().filter(|(_, above)| above.is_pool).map(|(pool, _)| pool)
 }
 
-/// The member within which runs take turns: the pool of a worker, or else the child itself.
+/// The pool of `path` if it is a worker, and otherwise `path` itself. Planned restarts and moves are limited to a few
+/// at a time within this member.
 pub(crate) fn turn_taker(cluster: &Cluster, path: &Path) -> Path {
     pool_of(cluster, path).unwrap_or(path).clone()
 }
@@ -50,12 +52,14 @@ pub(crate) fn update_policy(cluster: &Cluster, path: &Path) -> Option<UpdatePoli
     cluster.policies(path)?.update_of(path).copied()
 }
 
-/// The pace of restarts and moves. Without the key `update`, one worker goes at a time, and being ready is enough.
+/// The `update` settings that limit how fast the workers of a pool restart or move. Without that key, one worker stops
+/// at a time, and the next may stop as soon as the previous one is ready again.
 pub(crate) fn pace_of(cluster: &Cluster, pool: &Path) -> UpdatePolicy {
     update_policy(cluster, pool).unwrap_or(UpdatePolicy { healthy_for: Duration::ZERO, ..UpdatePolicy::default() })
 }
 
-/// Whether this run has to leave a drained node, and must wait for its turn in its pool.
+/// Whether this run is a healthy worker on a drained node that moves only when its pool can do without it. Colocated
+/// and temporary workers are not moved in this way.
 pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool {
     run.serves()
         && cluster.follows(RULES_7)
@@ -65,7 +69,8 @@ pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool 
         && !is_temporary(cluster, path)
 }
 
-/// The workers of a pool that are on trial in an update which has not halted.
+/// The workers of a pool that a rolling update has replaced, and that have not been healthy for long enough yet. There
+/// are none if the update has halted.
 pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
     let scope = entries_within(cluster.rollouts.processes(), pool).next().map(|(_, replacement)| &replacement.scope);
     let scope = scope.filter(|scope| cluster.rollouts.scopes().get(*scope).is_some_and(|one| one.halted.is_none()));
@@ -73,8 +78,8 @@ pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterato
     queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
 }
 
-/// At most `most` of the workers that count against a pool's `at_once`: those that are unavailable, unreachable or on
-/// trial.
+/// Lists up to `most` workers that count against the pool's `update.at_once` limit. Those are the workers that are
+/// unavailable, unreachable, or just updated and not yet healthy for long enough.
 pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
     let away = cluster.index.turns.away();
     let silent = cluster.nodes.values().flat_map(|node| node.sessions.values()).filter(|session| session.silent);
@@ -87,13 +92,15 @@ pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) 
     within(away, pool).chain(unreachable).chain(others).take(most as usize).collect()
 }
 
-/// The paths under which a pool with this `extra` has its spare workers.
+/// The paths of the `extra` workers that a pool gets during an update, a restart or a move. Their indexes follow those
+/// of the regular workers.
 pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Path> {
     let Some(count) = (extra > 0).then(|| cluster.pool_size(pool)).flatten() else { return Vec::new() };
     (count..count + extra).map(|index| pool.child(&ChildId::index(index))).collect()
 }
 
-/// The first spare worker that cannot stand in for another yet. A spare that an operator has stopped is not waited for.
+/// The first of a pool's extra workers (`update.extra`) that is not healthy enough yet to stand in for a regular
+/// worker. Extra workers that an operator has stopped are ignored.
 pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Option<Path> {
     let is_wanted = |spare: &Path| !cluster.member(spare).is_some_and(Member::is_held);
     spare_paths(cluster, pool, extra).into_iter().filter(is_wanted).find(|spare| {
@@ -112,7 +119,8 @@ pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacl
     cluster.supervisor(pool)?.rests_until.map(Obstacle::Rest)
 }
 
-/// The dependency or dependent that keeps a run from being stopped, regardless of the rest of its pool.
+/// Why a healthy run may not be stopped for a restart or move, apart from the limits of its pool. Either a dependency
+/// of its next run is not ready, or a run that depends on it must leave their drained node first.
 pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     let run = cluster.run(path).filter(|run| run.serves() && cluster.follows(RULES_7))?;
     if let Some(missing) = cluster.missing_dependency(path) {
@@ -121,7 +129,7 @@ pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     is_drained(cluster, &run.node).then(|| awaited_dependent(cluster, path, run))?.map(Obstacle::Dependent)
 }
 
-/// The obstacle of a run whose files have not arrived at its destination yet.
+/// Returns [`Obstacle::Files`] if a run is to move, but the destination node has not fetched the child's files yet.
 pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     let destination = cluster.run(path).filter(|run| run.serves())?.destination()?;
     let problem = match &destination.files {
@@ -132,12 +140,13 @@ pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> 
     Some(Obstacle::Files(path.clone(), destination.node.clone(), problem))
 }
 
-/// Whether a run serves, and a run on the same node depends on it.
+/// Whether the run at `path` is healthy, and another run on the same node depends on it.
 pub(crate) fn has_dependent_on_its_node(cluster: &Cluster, path: &Path) -> bool {
     cluster.healthy_run(path).is_some_and(|run| awaited_dependent(cluster, path, run).is_some())
 }
 
-/// The spec and the update entry of a worker that still has its old spec, if that spec is known to work.
+/// Finds a worker of the pool that a rolling update has not replaced yet, and whose old spec is known to work. Returns
+/// that spec and the worker's entry in the update.
 pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'c Arc<ProcessSpec>, &'c Replacement)> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool);
     let (path, part) =
@@ -145,8 +154,8 @@ pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'
     Some((&cluster.process(path)?.spec, part))
 }
 
-/// A run on the same node that depends on this one, and so has to leave first. If groups depend on each other in a
-/// cycle, none of them waits.
+/// Finds a run on the same node that depends on `run`, and so has to leave a drained node before it. Returns `None` if
+/// the group of `run` is part of a dependency cycle, because the groups would wait for each other forever.
 fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> {
     cluster.dependents_of(path).next()?;
     let here = &cluster.session(&run.node, run.session)?.assigned;

@@ -15,7 +15,8 @@ impl Cluster {
             None if path.depth() == 2 => &self.trees.get(&path.tree())?.root.children,
             Some(Work::Process(_) | Work::Pool(_)) | None => return None,
         };
-        // Try the child's position first. It usually matches the position in the spec, which avoids a search.
+        // Look first at the index that the child has in its running supervisor. The spec usually lists it at the same
+        // index, which avoids a linear search.
         let position = self.supervisor(&path.parent()?).and_then(|parent| parent.children.position(path.name()));
         position
             .and_then(|at| siblings.get(at))

@@ -1,6 +1,8 @@
-//! The state as a rule sees it. A rule may read everything, but it cannot write to members, nodes, trees or mailboxes here.
+//! A view of the cluster state for the code that applies a command. Everything can be read through it, but members,
+//! nodes, trees and mailboxes cannot be changed directly.
 //!
-//! Work follows from changes to those, so they change only through the methods in `changes.rs`, which also update the agenda.
+//! A change to a member, node, tree or mailbox may need follow-up work, such as placing a child. Such changes therefore
+//! go through the methods in `changes.rs`, which also queue that work.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -25,7 +27,8 @@ use crate::state::schedules::Timetable;
 /// The state during one transition.
 pub(crate) struct WorkingState<'a>(pub(super) &'a mut Cluster);
 
-/// The parts of the state that a rule may change directly. [`Cluster`] describes them.
+/// Mutable references to the fields of [`Cluster`] that a command may change directly, without the accessors that queue
+/// follow-up work.
 pub(crate) struct Records<'a> {
     pub head: &'a mut Head,
     pub timers: &'a mut OrdSet<(Duration, Path)>,
@@ -82,7 +85,7 @@ impl WorkingState<'_> {
         clients::remember(self.0, client, sequence, lowest_unanswered, outcome);
     }
 
-    /// Ends the time for which a pool waits before its next turn.
+    /// Ends the pause that a pool takes after one worker has restarted or moved, so that the next worker may stop.
     pub fn end_rest(&mut self, pool: &Path) {
         self.0.index.turns.set_rest(pool, None);
         if let Some(Body::Supervisor(pool)) = self.0.members.get_mut(pool).map(|member| &mut Arc::make_mut(member).body)

@@ -1,6 +1,7 @@
 //! The key `after`: a run starts only while its dependencies are ready. See `docs/supervision.md#dependencies`.
 //!
-//! Each dependency has a queue of the runs that wait for it. When it becomes ready, one run starts first as a trial.
+//! Each dependency has a queue of the runs that wait for it. When the dependency becomes ready, a single run starts
+//! first, to test whether the dependency really works. This is called a *trial start*.
 //!
 //! ```text
 //!   dependency is down ──► it is ready: one trial start ──► that run stays up: the others follow in steps
@@ -8,8 +9,8 @@
 //!                                └────────── a child crashes ────────┘
 //! ```
 //!
-//! A waiting run is assigned to its node like any other, so it keeps its slots and its working folder. Its runner
-//! learns about the run only when the wait is over.
+//! A run that waits for a dependency is assigned to its node like any other, so it keeps its slots and its working
+//! folder. The node is told to start the run only when the wait is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,16 +26,17 @@ use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_6, RULES_8};
 
-/// A trial start succeeds once its run has been up for this long and is ready. Readiness alone is not enough, because a
-/// child without a readiness check is ready at once, even if it then fails to connect.
+/// When a dependency becomes ready, one waiting child starts first to test it. The others follow once that child is
+/// ready and has been up for this long. Readiness alone is not enough, because a child without a readiness check is
+/// ready at once, even if it then fails to connect.
 const TRIAL_START_RUNS: Duration = Duration::from_secs(1);
-/// The longest time for which the queue waits for a trial start to become ready. It exceeds the default of
-/// `ready.within`.
+/// When a dependency becomes ready, one waiting child starts first to test it. If that child does not become ready
+/// within this time, the others start anyway. The time exceeds the default of `ready.within`.
 const TRIAL_START_LIMIT: Duration = Duration::from_secs(15);
-/// The time between two starts after a trial start has succeeded.
+/// The time between the starts of the children that waited for a dependency, once the first of them has stayed up.
 const SPACING: Duration = Duration::from_millis(100);
-/// A long queue starts children in batches, with one child for each `LONG_LINE` children that wait. 10,000 children
-/// then need half a minute.
+/// If many children wait for one dependency, they start in batches. Each batch has one child for every `LONG_LINE`
+/// children that still wait. Starting 10,000 children then takes half a minute.
 const LONG_LINE: usize = 50;
 
 /// Updates the dependency waits that involve the changed members, and releases the runs that may start now.
@@ -46,8 +48,9 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         let related = upwards(path).chain(cluster.dependencies(path));
         dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
     }
-    // The child of a trial start may no longer list the dependency: it has passed that job, or it has a new spec. So
-    // the loop above can miss its wait.
+    // Also check each dependency whose trial start (the child that starts first to test it) has changed. The loop above
+    // misses it if that child no longer lists the dependency, because the child has a new spec or the dependency is a
+    // job that has succeeded.
     let cluster = &dispatcher.change.cluster;
     if cluster.follows(RULES_8) {
         for (at, wait) in cluster.dependency_waits.by_dependency() {
@@ -71,8 +74,9 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(format!("nobody: its dependency {missing} is not ready"));
     }
-    // Children often crash from an outage before Pando notices it. Only the first crash is charged, and then each trial
-    // start that fails.
+    // Children often crash because of a dependency's outage before Pando notices that outage. So a crash is not charged
+    // if other children began to wait for the same dependency after this run had started. Runs that started during that
+    // wait are still charged.
     let Stage::Ready { at: started, .. } = run.stage else { return None };
     let began_later =
         |needed: &Path| cluster.dependency_waits.by_dependency().get(needed).is_some_and(|wait| wait.since > started);
@@ -110,7 +114,8 @@ impl Dispatcher<'_, '_> {
         let wait = dependency_waits.open(&at, now);
         wait.is_proven &= !has_crashed;
         if wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some() {
-            // The next trial start must not skip the backoff.
+            // This child was started first to test the dependency, and now waits again. Delay the whole queue by its
+            // backoff, up to `TRIAL_START_RUNS`, so that the next child does not repeat the test at once.
             wait.opens = not_before.min(now + TRIAL_START_RUNS);
         }
         dependency_waits.join(child.clone(), not_before, at.clone());
@@ -147,8 +152,8 @@ impl Dispatcher<'_, '_> {
                 continue;
             }
             self.let_pass(&child);
-            // A child with an unproven new version makes no trial start. It may be broken itself, and children of the
-            // old version must not wait for it.
+            // If the dependency is untested, the other children wait to see whether this child stays up. A child whose
+            // version is still being rolled out cannot serve as that test, because it may be broken itself.
             if !wait.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
                 wait.trial_start = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
             } else if batch > 1 {
@@ -162,7 +167,8 @@ impl Dispatcher<'_, '_> {
     fn let_pass(&mut self, child: &Path) {
         self.change.cluster.records().dependency_waits.leave(child);
         let cluster = &self.change.cluster;
-        // Each run of a job is new work, so it waits for other jobs again.
+        // Remember the finished jobs that the child depends on, so that its restarts do not wait for them. A child that
+        // is a job itself remembers none, because each of its runs must wait for them again.
         let mut jobs = cluster.dependencies(child);
         jobs.retain(|needed| cluster.is_job(needed) && !cluster.is_job(child));
         self.change.process(child).passed_jobs.extend(jobs);
@@ -173,8 +179,8 @@ impl Dispatcher<'_, '_> {
     }
 }
 
-/// Finds a waiting child to take over the trial start, if the child on trial hung in its last run and is not healthy
-/// yet. That child may be broken itself, so it must not hold up a child that did not hang.
+/// Finds another waiting child to test the dependency `at`, if the child that was started first hung in its last run
+/// and is not healthy yet. That child may be broken itself, so it must not hold up children that did not hang.
 fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
     let (trial_start, ..) = wait.trial_start.as_ref().filter(|_| cluster.follows(RULES_6))?;
@@ -184,8 +190,8 @@ fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Op
     cluster.dependency_waits.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
 }
 
-/// The time at which the waiting children may follow the trial start. It is `None` if there is no trial start, or if
-/// its run is stopping or has ended.
+/// One waiting child starts first to test a dependency. This returns the time at which the other children may follow.
+/// It is `None` if no child is testing the dependency, or if that child's run is stopping or has ended.
 fn trial_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
     let (trial_start, incarnation, since) = wait.trial_start.as_ref()?;
     let run = cluster.run(trial_start).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;

@@ -21,7 +21,8 @@ use crate::versions::{RULES_4, RULES_6, RULES_7};
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
-/// The keys that not every node can enforce.
+/// The spec keys for resource limits, users and images. Not every node can enforce them, so a change to one restarts
+/// the child and may move it.
 const ENFORCED: [&str; 7] = ["memory", "cpu", "processes", "open_files", "user", "group", "image"];
 
 /// Compares a spec with its tree, and plans its rolling updates. The differences are in tree order. They do not yet
@@ -62,7 +63,8 @@ pub(crate) fn compare(
     Ok((found, plan))
 }
 
-/// Refuses a template whose new parameter has no default, because the children that exist would restart without a value.
+/// Refuses a spec that adds a parameter without a default to a template, if a child that was already spawned from the
+/// template has no value for that parameter.
 fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     for (path, child) in spec.children() {
         let Some(parameters) = child.template().and_then(|template| template.process.parameters()) else { continue };
@@ -111,7 +113,8 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
     found.sort_by_cached_key(|one| (upwards(&one.path).find_map(|at| order.get(&at)), one.path.depth()));
 }
 
-/// Makes the added members wait if a removed process still runs, whether this spec removes it or an earlier one did.
+/// Makes the members that a spec adds wait while a removed process of the tree still runs. The added member may be the
+/// same child under a new name, and two copies must not run. Removals by earlier specs count too.
 fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) {
     let converts = |one: &Difference| one.keys == [CONVERSION];
     let removed = found.iter().filter(|one| one.what == DifferenceKind::Removed || converts(one));
@@ -261,7 +264,8 @@ fn compare_process(
         return Err(kind_changed(path, member, "supervisor", "process"));
     };
     let mut keys = own_keys(member, Some(child));
-    // A job that runs may have an older spec than its tree.
+    // A running job keeps its spec until its run ends. So compare the new spec with the one that was applied last,
+    // which the job may not have yet.
     let keeps_spec = keeps_spec(process, spec) && !member.removed;
     let applied = keeps_spec.then(|| cluster.wanted_spec(path)).flatten();
     keys.extend(compared.keys(applied.unwrap_or(&process.spec), spec));
@@ -321,7 +325,8 @@ fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<Str
     push_if(keys, known.colocate != *colocate, "colocate");
 }
 
-/// Adds the key `children` if the order of the children has changed. Returns the children that the spec leaves out.
+/// Compares a supervisor's children with `spec`, and returns those that the spec leaves out. If the remaining children
+/// have changed their order, this adds `children` to the changed `keys`.
 fn compare_children<'k>(known: &'k Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) -> Vec<&'k ChildId> {
     let wanted = || spec.children.iter().map(|child| &child.id);
     if known.children.iter().eq(wanted()) {
@@ -449,17 +454,18 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
-        // The guard learns of `on_disconnect` only when it starts the process.
+        // These keys take effect only when a process starts. That includes `on_disconnect`, which the guard process
+        // receives only at that moment.
         ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
         _ if !cluster.follows(RULES_4) => true,
         // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
-        // These keys decided that the child stays down, so a change to them gives it another try.
+        // These keys decide whether an ended child restarts. If the child stayed down, changing one starts it again.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,
         ("place" | "slots", _) => known.reservation.is_some(),
-        // While a process is not ready yet, its runner can only replace one `exec` check with another. Any other change
-        // of `ready` needs a restart.
+        // The node can change the readiness check of a starting process only if the old and the new check are both
+        // `exec` checks. Any other change of `ready` restarts a process that is not ready yet.
         ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => {
             !matches!((&known.spec.ready, &spec.ready), (Ready::Exec { .. }, Ready::Exec { .. }))
         }

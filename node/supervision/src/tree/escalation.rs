@@ -20,8 +20,8 @@ use crate::state::transition::Transition;
 use crate::tree::isolation::hold_down;
 use crate::tree::strategies::{group_decision, is_paid_for};
 
-/// The number of earlier crashes that the history entry of an escalation keeps. It keeps the newest ones. The limit
-/// bounds the state, because a budget may count a thousand crashes and a history may hold a hundred entries.
+/// When a supervisor escalates, its history entry lists at most this many of the crashes before the last one, and
+/// prefers the newest. Without this limit, each of a hundred history entries could hold a thousand crashes.
 pub const EARLIER_KEPT: usize = 20;
 
 /// Why a supervisor fails.
@@ -53,8 +53,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Returns the delay before the next restart of a member, and advances its backoff. It also counts the restart
-    /// under the class of `cause`.
+    /// Returns the delay before the next restart of a member, and advances its backoff. It also adds the restart to the
+    /// member's statistics, by the kind of `cause`, such as a crash or a failed health check.
     pub fn next_delay(&mut self, path: &Path, cause: &CauseChain) -> Duration {
         let now = self.now();
         let salt = self.cluster.head.next_incarnation;
@@ -63,8 +63,8 @@ impl Transition<'_> {
         member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
         member.delays = member.delays.saturating_add(1);
         member.unpaid = 0;
-        // The chain has several levels for this member if its own budget is spent too. The innermost of them tells how
-        // the run ended.
+        // Count the restart by how the member's run ended. The chain of causes names the member more than once if its
+        // own budget is spent too, so take the innermost entry, which is the original cause.
         if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
             *member.restarts.entry(own.class).or_default() += 1;
         }

@@ -12,7 +12,8 @@ use crate::state::transition::Transition;
 use crate::tree::specs::new_body;
 
 impl Transition<'_> {
-    /// Starts the postponed members of each tree whose last removed member has ended.
+    /// Starts the members that a new spec has added and that had to wait for the removed members of their tree. This
+    /// happens once the last removed member of that tree has ended.
     pub fn start_postponed(&mut self) {
         while let Some(root) = self.agenda.next_tree_to_start() {
             if within(&self.cluster.index.removed, &root).next().is_some()
@@ -32,8 +33,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Replaces a process that has ended with a pool, or a pool with a process. The member keeps its history and its
-    /// mailbox, and stays stopped if an operator has stopped it.
+    /// Finishes a spec change that turns a single process into a pool, or a pool into a single process. Call it once
+    /// the `former` member has stopped. The new member keeps the history and the mailbox, and stays stopped if an
+    /// operator had stopped the former one.
     pub fn finish_conversion(&mut self, path: &Path, former: Member) {
         let Some(child) = self.cluster.child_spec(path).cloned() else { return };
         let member = Member { removed: false, handover: Some(Handover::Postponed), body: new_body(&child), ..former };

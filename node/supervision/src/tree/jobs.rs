@@ -46,8 +46,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Drops the run or retry of a cron job that a stop has prevented. A scheduled run counts as skipped, and a retry
-    /// as failed, so that users notice the gap.
+    /// Cancels the pending run or retry of a cron job that was stopped before that run could start. So that users
+    /// notice the gap, a scheduled run is counted as skipped, and a retry as failed.
     fn drop_occasion(&mut self, path: &Path) {
         match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
             Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
@@ -165,8 +165,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Replaces the cron schedules of a tree's jobs with those in its spec. A schedule keeps its position unless its
-    /// expression or time zone changes.
+    /// Replaces the cron schedules of a tree's jobs with those in its spec. A schedule keeps its next due time unless
+    /// its expression or time zone changes.
     pub fn put_job_schedules(&mut self, root: &Path, tree: Option<&TreeSpec>) {
         let mut old: BTreeMap<Path, (ScheduleId, Arc<Schedule>)> = self
             .cluster
@@ -181,7 +181,8 @@ impl Transition<'_> {
             let id = ScheduleId { mailbox: path, cron, zone, twin: 0, is_of_job: true };
             let position = match known {
                 Some((same, known)) if same == id => known.position.clone(),
-                // An edited expression must not repeat a time that an earlier leader with a faster clock has fired.
+                // A new or edited schedule begins now, or after the last time that the old schedule has handled, if
+                // that is later. An earlier leader's clock may have been ahead, and no time may fire twice.
                 other => {
                     let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall());
                     SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }
@@ -190,8 +191,8 @@ impl Transition<'_> {
             let schedule = Schedule { spec: spec.clone(), position, last: None, lacks_room: false };
             self.cluster.records().timetable.insert(id, Arc::new(schedule));
         }
-        // These jobs have lost their schedule. Clear the pause, so that a schedule that is added later does not begin
-        // paused.
+        // The jobs that remain in `old` have no schedule any more. Clear their `paused` flag, so that a schedule that
+        // is added later does not begin paused.
         for path in old.keys() {
             if self.cluster.process(path).is_some_and(|process| process.job.is_some()) {
                 let job = self.job(path);
@@ -218,7 +219,8 @@ fn job_kind(spec: &ProcessSpec) -> Option<bool> {
     spec.job.as_ref().map(|job| job.schedule.is_some())
 }
 
-/// Whether a job that has succeeded with the `old` spec has to run again. A cron job waits for its next time instead.
+/// Whether a job that has succeeded with the `old` spec has to run again for the `new` one, for example because its
+/// command or files have changed. This is false if the new spec is a cron job, which waits for its next scheduled time.
 pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
     let is_same = (&old.command, &old.env, &old.env_files, &old.cwd, &old.files)
         == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files)
@@ -239,7 +241,7 @@ pub(crate) fn restarts_job(known: &Process, new: &ProcessSpec, now: Duration) ->
     })
 }
 
-/// Whether a process keeps its present spec until its run has ended.
+/// Whether a process is a running job that gets the `new` spec only after its current run has ended.
 pub(crate) fn keeps_spec(known: &Process, new: &ProcessSpec) -> bool {
     known.runs_to_its_end() && new.job.is_some()
 }

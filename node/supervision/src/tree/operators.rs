@@ -95,7 +95,8 @@ impl Transition<'_> {
                     self.stop_supervisor(path, Then::Down(DownReason::Held));
                 }
                 SupervisorPhase::Down(reason) => *reason = DownReason::Held,
-                // A supervisor that is stopping checks its `hold` once all its children are down.
+                // Nothing is left to do. A supervisor that is already stopping sees the operator's stop in its `hold`
+                // field once all its children are down.
                 SupervisorPhase::Stopping { .. } | SupervisorPhase::Failed(_) => {}
             },
         }
@@ -141,8 +142,8 @@ impl Transition<'_> {
         Ok(vec![start_difference(&self.cluster, path, DifferenceKind::Restarted)])
     }
 
-    /// Begins a rolling restart if `path` is a pool with the key `update`, or one of its workers. Healthy workers wait
-    /// for their turn, and the others restart at once. Returns `None` if no rolling restart applies.
+    /// Begins a rolling restart if `path` is a pool with the key `update`, or one of its workers. Healthy workers
+    /// restart a few at a time, and the others restart at once. Returns `None` if no rolling restart applies.
     fn restart_in_turn(&mut self, path: &Path) -> Option<Vec<Difference>> {
         let cluster = &*self.cluster;
         let pool = turn_taker(cluster, path);
@@ -192,7 +193,8 @@ impl Transition<'_> {
                 SupervisorPhase::Delayed { .. } => self.start(path),
             },
         }
-        // This comes last, because a member that is stopped above passes its remaining delay on to a restarting group.
+        // End the backoff of the member's group, so that the restart happens now. This must come last, because stopping
+        // the member above can add the member's own remaining delay to that backoff.
         self.end_delay_of_group(path);
     }
 }

@@ -18,7 +18,8 @@ use crate::tree::diff::{affects_placement, own_keys};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::{RULES_6, RULES_7};
 
-/// After this many crashes in a row, a process gets the new spec at once instead of waiting for its turn.
+/// After this many crashes in a row, a process gets the new spec at once, instead of waiting until the rolling update
+/// reaches it.
 const CRASH_LOOP: u32 = 3;
 
 /// The rolling updates of one tree after a new spec.
@@ -26,14 +27,16 @@ const CRASH_LOOP: u32 = 3;
 pub(crate) struct RolloutPlan {
     pub scopes: BTreeMap<Path, Rollout>,
     pub processes: BTreeMap<Path, Replacement>,
-    /// The old spec of each process that waits for its turn.
+    /// The old spec of each process that keeps it until the rolling update reaches that process.
     pub kept_back: BTreeMap<Path, Arc<ProcessSpec>>,
-    /// The scopes whose update begins, gets more processes to replace, or is retried after a halt.
+    /// The members with the key `update` whose rolling update begins, gets more processes to replace, or is retried
+    /// after a halt.
     pub started: BTreeSet<Path>,
 }
 
-/// Plans the updates for a spec. It sets `at_once` in the differences that a rolling update will apply, and drops those
-/// that an earlier spec has already queued.
+/// Plans the rolling updates for a new spec, and adjusts the list of `differences` to match. A change that will be
+/// rolled out gradually gets its `at_once` set. A change that an unfinished update is already going to make is removed
+/// from the list.
 pub(crate) fn plan_rollouts(
     cluster: &Cluster,
     spec: &TreeSpec,
@@ -88,8 +91,8 @@ pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u3
     Err(Rejection::WrongState { path: pool.clone(), why })
 }
 
-/// Calls [`ensure_old_version_stays`] for each pool whose process spec is unchanged, so that a halted update would be
-/// retried. Pools that no key `update` covers are not checked.
+/// Refuses a spec that shrinks a pool with a halted update so far that no worker of the old version is left. This
+/// checks only pools that have an `update` policy and whose process spec is unchanged.
 pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     if spec.policies.update.is_empty() {
         return Ok(());
@@ -137,7 +140,8 @@ struct RolloutPlanner<'a> {
     spec: &'a TreeSpec,
     origin: SpecOrigin,
     differences: BTreeMap<Path, &'a mut Difference>,
-    /// The processes that already wait for exactly this change.
+    /// The processes that an unfinished update is already going to give this spec. They are not reported as changed
+    /// again.
     queued: BTreeSet<Path>,
     binding: BTreeSet<Path>,
     plan: RolloutPlan,
@@ -147,8 +151,8 @@ impl RolloutPlanner<'_> {
     fn add_child(&mut self, at: &Path, child: &ChildSpec, scope: &Path, policy: UpdatePolicy) {
         let cluster = self.cluster;
         let (paths, new) = match &child.work {
-            // Jobs take no part in rolling updates, because no old version serves meanwhile. Their dependents wait for
-            // the new run.
+            // A job gets no rolling update, because it has no old version that could keep serving during one. The
+            // children that depend on the job wait for its new run instead.
             Work::Process(spec) if spec.job.is_some() => return,
             Work::Process(spec) => (vec![at.clone()], spec),
             Work::Pool(pool) if child.template().is_some() => {
@@ -162,8 +166,9 @@ impl RolloutPlanner<'_> {
         let is_same = cluster.wanted_spec(at) == Some(new);
         let covered = || entries_within(cluster.rollouts.processes(), at).map(|(path, _)| path);
         let is_rolling = !is_same || covered().next().is_some();
-        // A pool that only grows during an update gets workers of the version that is known to work. A member that is
-        // converted between process and pool is created later, and always gets the new spec.
+        // If a pool grows during a rolling update and its spec is otherwise unchanged, the added workers get the old
+        // version, which is known to work. This does not apply while a process turns into a pool or back, because the
+        // new member is created later from the new spec.
         let stays_pool = matches!(child.work, Work::Pool(_))
             && cluster.supervisor(at).is_some()
             && cluster.member(at).is_some_and(|member| !member.removed);
@@ -202,7 +207,8 @@ impl RolloutPlanner<'_> {
             if !is_same && Some(stage) != former {
                 self.plan.started.insert(scope.clone());
             }
-            // A process that an operator has stopped cannot pass a trial, so the update does not wait for it.
+            // A process that an operator has stopped cannot become healthy, so mark it as passed. Otherwise the update
+            // would wait for it and fail.
             let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(Member::is_held));
             if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;
@@ -249,7 +255,8 @@ impl RolloutPlanner<'_> {
         ReplacementStage::Outdated { is_down: false, is_unproven }
     }
 
-    /// The stage of a process that the new spec does not restart. If its update had halted, its trial begins again.
+    /// The update stage of a process that the new spec does not restart. It usually keeps its stage. If its update had
+    /// halted while the process was not yet healthy for long enough, the process gets a new deadline.
     fn carry_over(&self, path: &Path, on_trial: ReplacementStage) -> Option<ReplacementStage> {
         let Replacement { scope, stage, .. } = self.cluster.rollouts.processes().get(path)?;
         let retries = self.origin != SpecOrigin::Scale && self.cluster.rollouts.scopes().get(scope)?.halted.is_some();
@@ -268,7 +275,8 @@ impl RolloutPlanner<'_> {
             && !(old.on_disconnect.outlives_lease() && is_bound())
     }
 
-    /// Whether the old version of a process is not worth keeping, so that it can get the new spec at once.
+    /// Whether a process can get the new spec at once, because it is not healthy and its old version is not worth
+    /// keeping. For example, it keeps crashing, it is stopped, or its version is being reverted.
     fn is_useless(&self, path: &Path) -> bool {
         let cluster = self.cluster;
         let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else { return false };

@@ -7,8 +7,9 @@
 //!   halt or revert ◄───────┘   └────── no longer healthy ──────┘
 //! ```
 //!
-//! An outdated process simply keeps its old spec in the state. All other rules therefore restart and move it in the old
-//! version. The *scope* of an update is the member that has the key `update`.
+//! A process that the update has not reached yet is *outdated*, and keeps its old spec in the state. If it crashes or
+//! moves, it therefore starts again in the old version. The *scope* of an update is the member that has the key
+//! `update`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,15 +37,16 @@ use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
 use crate::versions::{RULES_6, RULES_7, RULES_8};
 
-/// An update fails if one process fails this many times after it has passed its trial. Without a limit, its trials
-/// could repeat forever.
+/// A rolling update fails if one process fails this many times after it had been healthy for long enough. Each failure
+/// gives the process a new deadline, so the update might never end without this limit.
 const MAX_RELAPSES: u32 = 3;
 /// An update fails if this many runs of one process end in a row before they are ready.
 const MAX_UNREADY: u32 = 3;
 /// The interval at which an update polls for conditions that do not wake it, such as a dependency that is down or a
 /// worker whose messages fail.
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
-/// The most links that an update follows in a chain of dependencies.
+/// The most links that a rolling update follows in a chain of dependencies, when it looks for the process to replace
+/// first.
 const MAX_CHAIN: usize = 64;
 
 /// Replaces the updates of a tree with those that were planned for its new spec.
@@ -76,7 +78,8 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
     change.cluster.note_completion(&root.tree());
 }
 
-/// Removes a spawned child or a spare worker from its update, because the child is being removed.
+/// Takes a child out of its rolling update, because the child is being removed. This applies to spawned children and to
+/// the extra workers of `update.extra`.
 pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
     let Some(scope) = change.cluster.records().rollouts.remove_process(path) else { return };
     if running(&change.cluster, &scope).is_some() {
@@ -118,7 +121,8 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     for scope in scopes {
         let wake = advance(change, &scope);
         change.cluster.records().rollouts.set_timer(&scope, wake);
-        // The end of a trial may let another worker restart or move, and a pool may no longer need its spare workers.
+        // Check the pools of this update again. If an updated worker has now been healthy for long enough, another
+        // worker may restart or move, and the pool may no longer need its extra workers (`update.extra`).
         let turns = &change.cluster.index.turns;
         let takers = within(turns.spares(), &scope).chain(within(turns.due(), &scope));
         change.agenda.add_each(FollowUp::OfferTurn, takers.cloned());
@@ -167,8 +171,8 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     }
 }
 
-/// Whether an outdated process may be stopped now without leaving its pool too short. Workers that wait for a drain or
-/// a restart go first.
+/// Whether a rolling update may stop this process now without leaving too few workers of its pool available. Workers
+/// that wait for a drain or a restart have priority, so this stops them first.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
     let Some(pool) = pool_of(&change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
         return true;
@@ -183,15 +187,15 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
         && change.provide_spares(&pool, policy.extra)
 }
 
-/// Returns the incarnation at `path` if it is still stopping on a reachable node. The trial of the new version begins
-/// only after that run has ended.
+/// Returns the run of the old version at `path`, if it is still stopping on a reachable node. The time that the new
+/// version has to become healthy counts only from the end of that run.
 fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
     let run = cluster.run(path).filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
     cluster.follows(RULES_7).then_some(run.incarnation)
 }
 
-/// Counts a run of the new version that crashed or was unhealthy before it became ready. A run that became ready resets
-/// the count. `class` tells how the run ended.
+/// Updates `unready_runs` when a run of the new version ends. The counter grows if the run crashed or was unhealthy
+/// before it became ready, and returns to 0 if the run was ready. `class` tells how the run ended.
 pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
     let cluster = &*change.cluster;
     let Some(known) = cluster.rollouts.processes().get(path).filter(|_| cluster.follows(RULES_7)) else { return };
@@ -221,8 +225,9 @@ fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     std::iter::successors(outdated_dependency(path), outdated_dependency).take(MAX_CHAIN).last().unwrap_or(path.clone())
 }
 
-/// Records that a run on trial has passed its liveness check, so it only has to stay healthy for `healthy_for`. `run`
-/// is the run as it was before the check passed.
+/// Records that a newly updated run has passed its liveness check. The update then no longer waits to see whether that
+/// check fails, and accepts the run once it has been healthy for `healthy_for`. `run` is the run as it was before the
+/// check passed.
 pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
     if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
@@ -273,8 +278,8 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     change.cluster.records().rollouts.set_process(path, replacement);
 }
 
-/// Recomputes the stage of a process in its update. If the process has failed its trial, this halts or reverts the
-/// update.
+/// Recomputes the stage of a process in its rolling update. If the new version keeps failing or has not become healthy
+/// in time, this halts or reverts the update.
 fn review(change: &mut Transition<'_>, path: &Path) {
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
     let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else { return };
@@ -297,10 +302,12 @@ fn review(change: &mut Transition<'_>, path: &Path) {
     }
 }
 
-/// Moves a process to its next stage. Returns what went wrong if the update has to end.
+/// Updates the stage of a process in its rolling update from the health of its run. Returns the reason if the process
+/// makes the update fail.
 fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: UpdatePolicy) -> Option<String> {
     let (now, healthy) = (cluster.head.now, cluster.healthy_run(path).map(|run| run.incarnation));
-    // While a process turns into a pool or back, the new process does not exist yet.
+    // Ignore a member that is being removed. While a process turns into a pool or back, the member at this path is
+    // still the old one, which says nothing about the new version.
     let member = cluster.member(path).filter(|member| !member.removed);
     let gave_up = member.is_some_and(has_given_up);
     let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
@@ -310,7 +317,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             return None;
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
-        // A process that has finished normally stays passed, because a new trial would pass at once.
+        // A process that has exited normally is not healthy, but it stays in the stage `Passed`. Checking it again
+        // would only accept it again at once.
         ReplacementStage::Passed if has_finished && cluster.follows(RULES_8) => {}
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
@@ -327,8 +335,9 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 replacement.old_run = replaced_run(cluster, path).filter(|run| *run == old);
             }
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
-            // A trial lasts until a hanging run would have failed its liveness check. A check that passes shortens this
-            // time. Version 5 capped it at the deadline.
+            // A run that hangs looks healthy until its liveness check fails, so the update waits that long before it
+            // accepts the run. `note_passed_check` shortens the wait if the check passes. Version 5 of the rules never
+            // waited beyond the update's deadline.
             let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
             let check_ends = (now + time_to_fail_check(cluster, path)).min(latest);
             *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
@@ -373,8 +382,8 @@ fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
     check.map_or(Duration::ZERO, |check| (check.every + check.timeout) * check.failures + RECHECK)
 }
 
-/// Whether a worker fails or crashes on its messages. With `may_wait`, this is also true while it handles its first
-/// message.
+/// Whether a rolling update must not accept a worker as healthy yet, because it fails or crashes on its messages. With
+/// `may_wait`, this is also true while the worker is still handling its first message.
 fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
     cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at)?.workers.get(path)).is_some_and(|worker| {
         let is_on_first = worker.run.as_ref().is_some_and(|run| !run.succeeded && !run.held.is_empty());
@@ -398,8 +407,9 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
     match revert(change, &tree, None, Leftover::Refuse, PoolSizes::Restored) {
         Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
         Err(refusal) => {
-            // The wording of a `Rejection` may change between builds, so the state stores only a reason that the rules
-            // wrote.
+            // Add the reason for the refusal only if it is a `WrongState`, whose text comes from the state machine
+            // itself. Other rejections may be worded differently in other builds, and all voters must store the same
+            // text.
             let reason = match refusal {
                 Rejection::WrongState { path, why } => format!(": {path} {why}"),
                 _ => String::new(),

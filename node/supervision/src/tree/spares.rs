@@ -18,7 +18,8 @@ use crate::tree::rollouts::{leave_rollout, running};
 use crate::tree::specs::ensure_room_for;
 
 impl Transition<'_> {
-    /// Starts the spare workers that a pool lacks, and returns whether all of them can stand in for other workers.
+    /// Starts the missing spare workers of a pool: the `extra` workers that keep up its capacity while regular ones are
+    /// updated, restarted or moved. Returns whether all spare workers are healthy and have the right spec.
     pub fn provide_spares(&mut self, pool: &Path, extra: u32) -> bool {
         let paths = spare_paths(&self.cluster, pool, extra);
         let Some(spec) = spec_of_spares(&self.cluster, pool).filter(|_| !paths.is_empty()).cloned() else {
@@ -53,7 +54,8 @@ impl Transition<'_> {
         start_if_wanted(self, path);
     }
 
-    /// Puts a spare worker on trial in the pool's running update, so that the spare tests the new version first.
+    /// Adds an extra worker (`update.extra`) to its pool's rolling update. The update then checks that the new version
+    /// is healthy on this worker before it stops a regular one.
     fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
         let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else { return };
         let Some(rollout) = running(&self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
@@ -64,8 +66,8 @@ impl Transition<'_> {
         self.set_replacement(spare, Replacement::new(scope, u32::MAX, stage));
     }
 
-    /// Removes the spare workers of a pool that neither stand in for a worker now nor are needed for a later restart,
-    /// move or update.
+    /// Removes the extra workers (`update.extra`) that a pool no longer needs. An extra worker stays while it stands in
+    /// for a regular one, or while more restarts, moves or updates are to come.
     pub fn dismiss_spares(&mut self, pool: &Path) {
         self.update_index();
         let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
@@ -89,7 +91,8 @@ impl Transition<'_> {
             self.report(&spare, None, EventFacts::SpareRemoved);
             leave_rollout(self, &spare);
             self.remove(&spare, None);
-            // The spare's group needs fewer slots now, even if the spare itself had none.
+            // Run placement again. A group that waited for slots for all its members needs fewer without this worker,
+            // so it may fit now.
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
@@ -101,8 +104,8 @@ fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Pat
     workers.find(|one| matches!(one.stage, ReplacementStage::Outdated { .. })).map(|one| &one.scope)
 }
 
-/// The spec for the spare workers of a pool. This is the newest spec, or the spec of the outdated workers if the pool's
-/// update has halted.
+/// The spec for the extra workers (`update.extra`) of a pool. This is the newest spec, unless the pool's rolling update
+/// has halted. Then it is the old spec of the workers that have not been replaced.
 fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool).peekable();
     let has_halted = workers.peek().is_some_and(|(_, first)| running(cluster, &first.scope).is_none());

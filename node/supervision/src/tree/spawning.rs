@@ -72,7 +72,8 @@ impl Transition<'_> {
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Removed)])
     }
 
-    /// Removes the records that the state has for a spawned child in addition to its member.
+    /// Cleans up after a spawned child that is being removed. This drops its parameter values and its entry in a
+    /// rolling update, and reports that it is gone.
     pub fn forget_spawned(&mut self, path: &Path) {
         self.cluster.records().spawned.remove(path);
         leave_rollout(self, path);

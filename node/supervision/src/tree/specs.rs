@@ -80,8 +80,8 @@ impl Transition<'_> {
         if origin == SpecOrigin::Apply {
             self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
         }
-        // A spec can match all processes and still be new, if it cancels an update that has not replaced any process
-        // yet.
+        // A spec can be new although it differs from no running process. For example, it may undo a rolling update that
+        // has not replaced any process yet. Such a spec must still be stored.
         let is_new =
             self.cluster.follows(RULES_5) && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
@@ -143,7 +143,8 @@ impl Transition<'_> {
             return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(&self.cluster, pool) });
         }
         let is_pool = |path: &Path| self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
-        // A member that is being converted counts as what it will become: a process as a pool, and a pool as a process.
+        // Only a pool can be scaled. While a spec change turns a process into a pool or back, the new kind decides: a
+        // process that becomes a pool can be scaled, and a pool that becomes a process cannot.
         if is_pool(pool) == self.cluster.member(pool).is_some_and(Member::is_converting) {
             let why = match pool.parent().filter(is_pool) {
                 Some(of) => format!("is a worker of the pool {of}: scale that"),
@@ -227,10 +228,11 @@ impl Transition<'_> {
             .iter()
             .partition(|(below, child)| self.cluster.member(below).is_some_and(|known| changes_kind(known, child)));
         others.into_iter().for_each(|(below, child)| self.put_child(below, child));
-        // Stopping walks the list of children, so all of them must exist by now.
+        // Remove the children that the spec leaves out. This comes after the new children were added, because a removal
+        // walks the supervisor's list of children and expects each of them to exist.
         for id in self.put_children(path, spec).iter().rev() {
-            // A spare worker stays, because it may be the only worker that serves. Its pool removes it when it is no
-            // longer needed.
+            // An extra worker (`update.extra`) is never in the spec, but it stays, because it may be the only healthy
+            // worker. Its pool removes it when it is no longer needed.
             if self.cluster.member(&path.child(id)).is_none_or(|member| member.removed || !member.is_spare()) {
                 self.remove(&path.child(id), None);
             }
@@ -259,8 +261,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Orders the children as in the spec, followed by those that the spec leaves out, and returns the latter. A group
-    /// restart that is under way still covers the same children.
+    /// Sets a supervisor's list of children to those in the spec, followed by the existing children that the spec
+    /// leaves out. Returns the children that are left out. A group restart that is under way still covers the children
+    /// that it covered before.
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
         self.cluster.records().index.siblings.forget(path);
         let supervisor = self.supervisor(path);
@@ -313,7 +316,8 @@ impl Transition<'_> {
         if was_spare {
             self.process(path).is_spare = false;
         }
-        // The index entries depend on the supervisors above, which may have changed even if this process has not.
+        // Refresh the process's entries in the cluster's indexes even if its spec is unchanged. They also depend on the
+        // supervisors above it, which may have changed.
         self.reindex(path);
         if !keys.is_empty() {
             self.update_own(path, child);
@@ -405,7 +409,8 @@ impl Transition<'_> {
         let before = (member.restart, member.backoff, member.significant);
         (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
         if before.0 == Restart::Temporary && *restart != Restart::Temporary {
-            // An unreachable run of a temporary child counted as running only because nothing would replace it.
+            // While the child was temporary, an unreachable run could count as running, because nothing would replace
+            // it. Now the child can restart, so such a run must count as lost.
             self.give_up_if_cut_off(path);
         }
         before != (*restart, *backoff, *significant)
@@ -471,7 +476,8 @@ impl Transition<'_> {
         let root = Path::root(tree);
         let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
         if member.removed {
-            // A repeated delete may be the first one that asks to purge the leftover messages.
+            // The tree is already being deleted. Still pass `leftover` to its mailboxes, because this request may ask
+            // to purge the remaining messages although the first one did not.
             self.mail().put_mailboxes(&root, None, leftover);
             return Ok(Vec::new());
         }
@@ -487,7 +493,7 @@ impl Transition<'_> {
     }
 
     /// Drops a removed member that is down from the state, with everything below it. Then it continues the work that
-    /// waited for this, such as a conversion or the stop of the parent.
+    /// waited for this, such as turning a process into a pool, or stopping the parent.
     pub fn forget(&mut self, path: &Path) {
         self.release_reservations_below(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));

@@ -24,7 +24,8 @@ impl Transition<'_> {
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
         let (node, session) = (run.node.clone(), run.session);
-        // A stop does not wait for an unreachable run with `on_disconnect = "continue"`.
+        // If the run is unreachable and has `on_disconnect = "continue"`, count it as lost, because its node may never
+        // confirm the stop.
         self.give_up_if_cut_off(path);
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let moves = is_drained(&self.cluster, &node) && has_reservation(self.view(), path);
@@ -38,13 +39,15 @@ impl Transition<'_> {
         }
         self.touch(&node, session);
         self.mail().worker_stops(path);
-        // Colocated children that waited for this run's node may now be free to start on another one.
+        // Colocated children must start on the node where the others run. This run no longer ties them to its node, so
+        // run placement again.
         if colocated_by(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }
 
-    /// Makes an unreachable run with `on_disconnect = "continue"` count as lost from the next step on.
+    /// If the run is unreachable and has `on_disconnect = "continue"`, sets a timer that declares it lost a moment from
+    /// now.
     pub(super) fn give_up_if_cut_off(&mut self, path: &Path) {
         if self.cluster.run(path).is_some_and(|run| run.continues() && self.cluster.is_unreachable(run)) {
             self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
@@ -75,7 +78,8 @@ impl Transition<'_> {
         if is_held_or_removed(&self.cluster, path) {
             self.release_reservations_below(path);
         } else if !is_taken_down_with(&self.cluster, path) {
-            // This is skipped in a group restart, because the supervisor then starts again and needs its reservations.
+            // Release the slots that were reserved for children which now will not start. In a group restart they stay
+            // reserved, because the supervisor is about to start again.
             self.release_new_reservations_below(path);
         }
         let supervisor = self.supervisor(path);
@@ -97,8 +101,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Marks a member as down if it waits for a node or for the end of a delay, and leaves any other member alone. If a
-    /// group restart covers the member, the group waits for the rest of that delay.
+    /// Cancels the pending start of a member that waits for a node or for its backoff, and marks it as down. Any other
+    /// member is left alone. If the member restarts with a group, the group waits for the rest of the member's backoff.
     pub fn stand_down(&mut self, child: &Path) {
         let now = self.now();
         match &self.member(child).body {
@@ -149,8 +153,8 @@ impl Transition<'_> {
             Body::Supervisor(Supervisor { phase, .. }) => match phase {
                 SupervisorPhase::Down(_) | SupervisorPhase::Failed(_) | SupervisorPhase::Delayed { .. } => true,
                 SupervisorPhase::Up { .. } => {
-                    // `stop_supervisor` would call back into the parent's stop if the child were down at once, so it is
-                    // not used here.
+                    // Do not call `stop_supervisor` here. If the child had nothing left to stop, that function would
+                    // continue the parent's stop, and so re-enter the code that called this one.
                     self.begin_stop(child, Then::Down(DownReason::Supervisor));
                     self.stop_below(child, reason)
                 }
@@ -170,8 +174,8 @@ impl Transition<'_> {
         all_down
     }
 
-    /// Marks a member as down in a group restart. It waits for the group's next generation, unless it is temporary. A
-    /// temporary member is finished.
+    /// Marks a member as down after a group restart has stopped it. The member starts again with its group, unless it
+    /// is temporary. A temporary member counts as finished.
     pub fn down_with_group(&mut self, path: &Path) {
         let is_temporary = self.member(path).restart == Restart::Temporary;
         if is_temporary {
@@ -180,7 +184,8 @@ impl Transition<'_> {
         self.set_down(path, if is_temporary { DownReason::Finished } else { DownReason::Supervisor });
     }
 
-    /// Finishes the stop of a supervisor whose children are all down, and carries out its [`Then`].
+    /// Finishes the stop of a supervisor whose children are all down. The supervisor then stays down, restarts, fails
+    /// or ends, depending on why it was stopped.
     fn finish_stop(&mut self, path: &Path) {
         let SupervisorPhase::Stopping { was_up, then } = self.supervisor(path).phase.clone() else { return };
         self.set_down(path, DownReason::Supervisor);
@@ -198,7 +203,8 @@ impl Transition<'_> {
             return self.set_down(path, DownReason::Held);
         }
         if is_taken_down(&self.cluster, path) {
-            // A group restart overrides `then`, because the supervisor starts again with its group.
+            // The supervisor is part of a group restart and starts again with that group, so the action that was
+            // planned for the end of its stop (`then`) is ignored.
             return self.down_with_group(path);
         }
         // A group restart may have stopped this supervisor, and a new spec may have reordered the group since. If the
@@ -220,7 +226,8 @@ impl Transition<'_> {
         if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
             // The member will not start again by itself, so it needs no reservations.
             self.release_reservations_below(path);
-            // The remaining colocated children need fewer slots now, so they may fit on a node.
+            // This member will not run, so the children that are colocated with it need fewer slots in total. Run
+            // placement again, because they may fit on a node now.
             if colocated_by(&self.cluster, path).is_some() {
                 self.agenda.add(FollowUp::OfferFreeSlots);
             }
@@ -251,7 +258,8 @@ pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path
         let runs = |holder: &&Path| cluster.member(holder).is_some_and(|member| !member.is_down());
         let sibling = |holder: &Path| Some(supervisor.child(&name_below(holder, supervisor)?.parse().ok()?));
         let mut siblings = cluster.dependents_of(&last).filter(runs).filter_map(sibling);
-        // Two supervisors can have children that depend on each other.
+        // Skip the siblings that were already visited. Two supervisors can have children that depend on each other, and
+        // the loop would then never end.
         let Some(dependent) = siblings.find(|sibling| !seen.contains(sibling)) else { break };
         drop(siblings);
         seen.insert(std::mem::replace(&mut last, dependent));

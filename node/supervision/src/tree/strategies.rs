@@ -7,8 +7,9 @@
 //!                               └────┴──── an earlier one ends ─┴────── a member ends ─────┘
 //! ```
 //!
-//! The next generation starts only when the previous one is known to have ended on all nodes. A group stores no list of
-//! pending actions. Each time a member changes, the group derives its next step from the state of its members.
+//! The members of a group start again only when all their previous runs are known to have ended on all nodes. A group
+//! stores no list of pending actions. Each time a member changes, the group derives its next step from the state of its
+//! members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +30,8 @@ use crate::state::text::{listed, when};
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Starts the first generation of a supervisor that has just come up.
+    /// Begins the first start of a group whose supervisor has just come up. The group then waits for slots for all its
+    /// members.
     pub fn begin_group(&mut self, path: &Path) {
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
@@ -76,8 +78,8 @@ impl Transition<'_> {
         self.event(EventKind::GroupRestarts, Some(path), None, text);
     }
 
-    /// If a group restart covers `child` or a supervisor above it, delays the group's next generation by at least
-    /// `owed`. That is the rest of the child's own delay.
+    /// If a group restart covers `child` or a supervisor above it, makes the group wait at least `owed` before it
+    /// starts its members again. `owed` is the rest of the child's own backoff.
     pub fn delay_group(&mut self, child: &Path, owed: Duration) {
         if owed.is_zero() {
             return;
@@ -93,7 +95,7 @@ impl Transition<'_> {
     }
 
     /// Ends the backoff of the group that `member` restarts with, because an operator wants that member to run now. The
-    /// group still obeys the start rate limit after a node loss.
+    /// group may still wait for the cluster-wide limit on how fast children start after a node loss.
     pub fn end_delay_of_group(&mut self, member: &Path) {
         let Some(group) = member.parent() else { return };
         if self.cluster.member(member).is_some_and(Member::is_held) {
@@ -117,8 +119,9 @@ impl Transition<'_> {
         }
     }
 
-    /// The delay of a group restart for a member whose end is not charged. It is the first delay of the member's
-    /// backoff. Every restart needs a delay, and the delay of the charged restart may already be over.
+    /// The delay before a group restarts for a member whose exit costs no restart budget. It is the first delay of that
+    /// member's backoff. The group's own delay may already be over, and without a new one it could restart in a tight
+    /// loop.
     pub fn unpaid_delay(&mut self, path: &Path) -> Duration {
         let salt = self.cluster.head.next_incarnation;
         delay(&self.member(path).backoff, 0, pseudo_random(path, salt))
@@ -162,8 +165,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Stops the last running member that the group restart covers. Once all of them are down, it prepares the next
-    /// generation.
+    /// Stops the last running member that the group restart covers. Once all covered members are down, it queues the
+    /// group to start them again.
     fn take_down(&mut self, path: &Path) {
         while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(&self.cluster, last)) {
             if !self.stop_child(&last, StopReason::Group) {
@@ -173,7 +176,8 @@ impl Transition<'_> {
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
         };
-        // Children that are colocated with these members may move now.
+        // All members that restart are down, so they no longer tie their colocated children to a node. Run placement
+        // again, because those children may move now.
         if stays_with(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -199,7 +203,8 @@ impl Transition<'_> {
         }
         for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
             let place = self.cluster.process(&path).and_then(|process| process.reservation.as_ref());
-            // A reservation on a drained node stays, because it is used only if no other node can take the child.
+            // Release the child's reserved slots if they are on a node that has failed to start a member. Slots on a
+            // drained node stay reserved, because they are only a fallback in case no other node can take the child.
             if place.is_some_and(|place| refused.contains(&place.node))
                 && !has_drained_reservation(&self.cluster, &path)
             {
@@ -235,8 +240,8 @@ impl Transition<'_> {
         self.set_group(path, Group::Pending { pending, charged });
     }
 
-    /// Starts the next member of a group, once the members before it no longer need to be waited for. After the last
-    /// member, the group is settled.
+    /// Starts the next member of a group, once each member before it is ready or down on purpose. If no member is left
+    /// to start, this records that the whole group has started.
     fn start_next(&mut self, path: &Path) {
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
             if is_startable(&self.cluster, &next) {
@@ -250,8 +255,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether a budget was already charged for the group restart that is under way. If so, further exits are free until
-/// the next generation starts.
+/// Whether a restart budget was already charged for the group restart that is under way. If so, further exits cost no
+/// budget until the group starts its members again.
 pub(crate) fn is_paid_for(cluster: &Cluster, path: &Path) -> bool {
     match cluster.supervisor(path).and_then(Supervisor::group) {
         Some(Group::TakingDown { charged, .. } | Group::Pending { charged, .. }) => *charged,

@@ -30,7 +30,7 @@ impl Transition<'_> {
     }
 
     /// Works like [`Self::start`], but a process is placed only after `start_delay`. A supervisor ignores that delay,
-    /// because the start rate limit gives each of its children a delay of its own.
+    /// and computes one for each of its children from the cluster's limit on the rate of starts.
     fn start_after(&mut self, path: &Path, start_delay: Duration) {
         let member = self.member(path);
         if member.removed || (member.is_postponed() && member.is_down()) {
@@ -61,7 +61,8 @@ impl Transition<'_> {
         supervisor.window = Window::default();
         let children = supervisor.children.clone();
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));
-        // Children that had ended will run again, which changes the set of children that must move together.
+        // Run placement again. The supervisor's finished children will now run again, which changes which children have
+        // to be placed or moved together.
         self.agenda.add(FollowUp::OfferFreeSlots);
         for id in children.iter() {
             let child = self.member(&path.child(id));

@@ -1,8 +1,8 @@
 //! Restarts and moves the workers of a pool a few at a time. See `docs/rolling-updates.md#planned-work`.
 //!
-//! Drains, restarts, rebalancing and updates share one rule. A worker that serves is stopped only while fewer than
-//! `at_once` workers of its pool are unavailable, and while the spare workers serve. A *turn* is a worker's permission
-//! to stop under this rule. `state/turns.rs` checks the conditions.
+//! Drains, restarts, rebalancing and updates share one rule. A healthy worker is stopped only while fewer than
+//! `update.at_once` workers of its pool are unavailable, and while the pool's extra workers (`update.extra`) are
+//! healthy. A *turn* is a worker's permission to stop under this rule. `state/turns.rs` checks the conditions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,19 +29,20 @@ use crate::state::turns::{
 use crate::tree::revert::{PoolSizes, revert};
 use crate::versions::RULES_7;
 
-/// The most runs that a pool skips, in its search for the next one to stop, because a dependent must leave their node
-/// first.
+/// When a pool looks for the next worker to move, it skips workers that must wait for a dependent child to leave their
+/// node. The search gives up after skipping this many.
 const MAX_SKIPPED: usize = 16;
 
 /// The result of offering a run its turn to stop.
 #[derive(PartialEq, Eq)]
 enum Offer {
     Taken,
-    /// The planned restart or move is no longer possible, so the next run gets the offer.
+    /// The run's planned restart or move is no longer possible, so the pool tries its next waiting run.
     Dropped,
-    /// The run must wait, and the other waiting runs would have to wait for the same reason.
+    /// The run cannot stop yet, for a reason that also applies to the other waiting runs of its pool.
     Blocked,
-    /// The run must wait for a dependent on its node, but a run on another node may be able to stop.
+    /// The run cannot stop until a run that depends on it has left their node. A run of the same pool on another node
+    /// may still be able to stop.
     BlockedOnItsNode,
 }
 
@@ -95,7 +96,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes a node the destination of a run, and returns whether that node has the files of the child.
+    /// Records `node` as the node to which a run will move, so that it fetches the child's files in advance. Returns
+    /// whether the move no longer has to wait for those files.
     pub fn aim_at(&mut self, path: &Path, node: &NodeName) -> bool {
         let Some((process, run)) = self.cluster.process(path).zip(self.cluster.run(path)) else { return true };
         if run.destination().is_none_or(|known| known.node != *node) {
@@ -126,7 +128,8 @@ impl Transition<'_> {
                 Some(Wish::Move) => self.edit_plan(path, |plan| *plan = RunPlan::default()),
                 None => {}
             }
-            // A worker that no longer serves leaves a drained node without a turn.
+            // Run placement again if this run, or one that depends on it, is waiting to stop or move. For example, a
+            // worker that is no longer healthy may leave a drained node at once, regardless of `update.at_once`.
             if self.cluster.index.is_leaving(path)
                 || self.cluster.dependents_of(path).any(|holder| self.cluster.index.has_planned_stop(holder))
             {
@@ -211,8 +214,8 @@ impl Transition<'_> {
             return Offer::Taken;
         };
         self.reserve(path, node, session);
-        // Temporary members of the run's group may have stayed on the drained node only because this run was still
-        // there.
+        // Temporary members of the run's group stay on a drained node until the other members have left. This run is
+        // leaving, so let placement check them again.
         if is_leaving {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -226,8 +229,9 @@ impl Transition<'_> {
             || self.provide_spares(&pool, pace_of(&self.cluster, &pool).extra)
     }
 
-    /// Pauses the planned work of a pool for `healthy_for` after a worker has become ready. It does so only if other
-    /// workers wait for their turn, or if the pool has spare workers.
+    /// Call this when a worker has become ready. Its pool then waits for `healthy_for` before it stops another worker
+    /// for a restart or move. There is no pause if no other worker is waiting to stop and the pool has no extra
+    /// workers.
     pub fn begin_rest(&mut self, worker: &Path) {
         let turns = &self.cluster.index.turns;
         if turns.is_idle() {
@@ -236,7 +240,8 @@ impl Transition<'_> {
         let pool = turn_taker(&self.cluster, worker);
         let time = pace_of(&self.cluster, &pool).healthy_for;
         let is_awaited = turns.waiting(&pool).chain(within(turns.spares(), &pool)).next().is_some();
-        // A worker on trial in a rolling update needs no pause, because the update checks its health.
+        // A worker that a rolling update has just replaced needs no pause, because the update itself waits until that
+        // worker has been healthy for long enough.
         let is_updated = on_trial(&self.cluster, &pool).any(|other| other == worker);
         if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
             self.supervisor(&pool).rests_until = Some(self.now() + time);

@@ -13,8 +13,8 @@ use crate::state::queries::{free, goes_on};
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
-    /// Adapts a run to its new `place` and `slots`. The run moves if its node no longer fits, or if a new `spread`
-    /// prefers another node. The difference is then marked as a move.
+    /// Adapts a run to the keys `place` and `slots` of its new spec. The run moves if it no longer fits on its node, or
+    /// if a new `spread` prefers another node. The given [`Difference`] then reports the child as moved.
     pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
         let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
         if new.runs_to_its_end() {
@@ -72,7 +72,8 @@ impl Transition<'_> {
             && before.run(path).is_some_and(|run| run.stopping.is_none())
             && let ProcessPhase::Assigned(run) = &mut self.process(path).phase
         {
-            // The new signal may mean something else to the old command.
+            // If the command has changed too, keep the old stop signal, because the running program may not understand
+            // the new one.
             let signal = if old.command == new.command { new.stop_signal } else { old.stop_signal };
             run.stop = Some((signal, run.stopping.map_or(new.shutdown, |_| new.shutdown.max(old.shutdown))));
         }

@@ -12,7 +12,8 @@ use crate::types::backup::BackupRecord;
 use crate::types::codec::{self, FRAME_LIMIT, LENGTH_BYTES};
 
 const MAGIC: [u8; 13] = *b"pando backup\n";
-/// Raise this if an older `pando` could not read the records, and keep reading the older formats.
+/// The version of the backup file format. Raise it if an older `pando` could not read the records, and keep supporting
+/// the older formats.
 const FORMAT: u8 = 1;
 
 /// Turns records into the bytes of a backup file.
@@ -34,7 +35,8 @@ impl BackupEncoder {
     }
 }
 
-/// Reads a backup. Its records can be trusted only after the last one has been read.
+/// Reads the records of a backup file. The checksum is at the end of the file, so the records can be trusted only after
+/// all of them have been read.
 pub struct BackupReader<R> {
     source: R,
     digest: Context,

@@ -16,7 +16,8 @@ pub struct VerifiedBackup {
     pub summary: BackupSummary,
     pieces: u64,
     fingerprint: u64,
-    /// Reads the file a second time, until the last request has been made.
+    /// The reader for the second pass over the verified file, which turns its records into restore requests. It is
+    /// `None` after the last request.
     reader: Option<BackupReader<File>>,
     sent: u64,
     /// The only tree that is restored.
@@ -84,7 +85,8 @@ impl VerifiedBackup {
             RestoreAction::Finish { pieces, .. } => TreeStep::Finish { pieces },
             RestoreAction::Tree(_, step) => step,
         };
-        // Restores of two trees from one backup must not mix their pieces.
+        // Mix the tree's name into the id of the restore. The cluster can then tell apart the data of two trees that
+        // are restored from the same backup.
         let backup = tree.as_str().bytes().fold(self.fingerprint, |id, byte| id.wrapping_mul(131) ^ u64::from(byte));
         RestoreStep { backup, action: RestoreAction::Tree(tree.clone(), step) }
     }
@@ -93,7 +95,7 @@ impl VerifiedBackup {
         u32::try_from(human::now().saturating_sub(self.summary.saved_at) / 1000).unwrap_or(u32::MAX)
     }
 
-    /// The percentage of the state that [`Self::next_request`] has returned. It is 0 only before the first piece.
+    /// The percentage of the backup's cluster state that [`Self::next_request`] has returned so far. It is rounded up.
     pub fn percent(&self) -> u64 {
         (self.sent * 100).div_ceil(self.pieces.max(1))
     }

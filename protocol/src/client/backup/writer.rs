@@ -9,7 +9,8 @@ use tempfile::NamedTempFile;
 use super::file::{BackupEncoder, has_magic};
 use crate::types::backup::BackupRecord;
 
-/// Writes a backup that only its owner can read. The file gets its name when it is complete.
+/// Writes a backup file that only its owner can read. The data goes to a temporary file, which is renamed once the
+/// backup is complete.
 pub struct BackupWriter {
     temporary: NamedTempFile,
     path: PathBuf,

@@ -5,8 +5,9 @@
 //!   above that:   length | MORE | piece of the body   …   length | LAST | last piece
 //! ```
 //!
-//! The marks stand in the place of the codec's version byte. A client of the first release therefore reports that the node runs
-//! another version, and a node that relays an answer passes the parts on like any other frames.
+//! A large answer is split into frames that begin with the byte `MORE` or `LAST`, where an ordinary frame has the
+//! codec's version byte. A client of the first release reads that byte as an unknown version, and reports a version
+//! mismatch. A node that relays the answer can pass these frames on like any others.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -15,7 +16,8 @@ use super::{FrameError, FrameReader, FrameWriter};
 use crate::types::codec::{self, ANSWER_LIMIT, CodecError, FRAME_LIMIT};
 
 impl FrameWriter {
-    /// Writes an encoded answer without copying it. This waits while the other side takes nothing, so put it under a deadline.
+    /// Writes an encoded answer without copying it, in several frames if it is too large for one. This waits while the
+    /// other side does not read, so call it with a timeout.
     pub async fn send_answer(&mut self, mut body: Bytes) -> Result<(), FrameError> {
         if self.is_for_version_1 && body.first() == Some(&codec::EXTENDED_VERSION) {
             body = codec::to_version_1(&body)?.into();
@@ -44,7 +46,8 @@ impl FrameReader {
         self.complete_answer(first).await
     }
 
-    /// Like [`Self::expect_answer`], if the first body has been read already.
+    /// Works like [`Self::expect_answer`] for an answer whose first frame has already been read. `body` is the body of
+    /// that frame.
     pub async fn complete_answer<T: DeserializeOwned>(&mut self, mut body: Bytes) -> Result<T, FrameError> {
         let mut whole = Vec::new();
         loop {
@@ -65,12 +68,15 @@ impl FrameReader {
     }
 }
 
-/// Rows of small numbers take far more memory than bytes, so long answers get the larger allowance even in one frame.
+/// Decodes an answer. The size limit that is passed to the codec also caps the memory of the decoded value, and lists
+/// of small numbers grow a lot when decoded. So a long answer gets the larger `ANSWER_LIMIT`, even if it fits into one
+/// frame.
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     if body.len() <= PIECE { codec::decode::<T, FRAME_LIMIT>(body) } else { codec::decode::<T, ANSWER_LIMIT>(body) }
 }
 
 const MORE: u8 = 0xfe;
 const LAST: u8 = 0xff;
-/// Bytes of the body in one part. A node that relays the answer holds one part at a time.
+/// An answer that is too large for one frame is split into pieces of this many bytes. A node that relays the answer
+/// holds one piece at a time.
 const PIECE: usize = 256 << 10;

@@ -1,4 +1,4 @@
-//! Limits on silence. A transfer may take as long as it needs, but it must keep moving.
+//! Timeouts for transfers that stall. A transfer may take as long as it needs, but data must keep moving.
 
 use std::time::Duration;
 
@@ -10,14 +10,17 @@ use tokio::time::{Instant, timeout};
 use super::{FrameError, FrameReader, FrameWriter, encode_question, send_question};
 use crate::types::message::Channel;
 
-/// A transfer makes progress each time that so many bytes have moved. Keep-alives and beats stay below that.
+/// A transfer counts as making progress each time this many bytes have moved. Keep-alives and lease renewals are
+/// smaller, so they cannot hide a stalled transfer.
 pub const PROGRESS_BYTES: usize = 4 << 10;
-/// Progress also takes more than so many frames of streams, because QUIC probes for the packet size with large empty packets.
+/// A connection makes progress only if it has moved more than this many QUIC stream frames. Counting bytes is not
+/// enough, because QUIC's path MTU discovery sends large packets without any data.
 const PROGRESS_FRAMES: u64 = 1;
 
 /// Watches whether a connection moves data.
 ///
-/// A sender needs this, because a write returns as soon as QUIC has buffered the bytes.
+/// A sender cannot tell from its writes whether data reaches the other side, because a write returns as soon as QUIC
+/// has buffered the bytes.
 #[derive(Debug)]
 pub struct Traffic {
     connection: Option<Connection>,
@@ -57,7 +60,8 @@ fn counts(connection: &Connection) -> (u64, u64) {
 }
 
 impl FrameWriter {
-    /// Watches the connection of this stream. It never moves if the writer was made by [`Self::new`].
+    /// Returns a watcher for the traffic on this stream's connection. A writer from [`Self::new`] does not know its
+    /// connection, so its watcher never reports progress.
     pub fn traffic(&self) -> Traffic {
         self.connection.as_ref().map_or(Traffic { connection: None, seen: (0, 0) }, Traffic::of)
     }
@@ -91,7 +95,8 @@ impl Silence {
     }
 }
 
-/// Asks one question and reads its answer. Both may take any time, as long as they never stand still for `silence`.
+/// Sends one request and reads its answer. There is no overall time limit, but the call fails if the transfer makes no
+/// progress for the time `silence`.
 pub async fn call<A: DeserializeOwned>(
     connection: &Connection,
     channel: Channel,

@@ -8,14 +8,15 @@ use pando_protocol::mail::Payload;
 
 use super::{Mailbox, State};
 
-/// The keys of a mailbox. Snapshots store each state as a part of its own. The rest follows from messages and dead letters.
+/// The message queue and the actor state of each key in a mailbox. A snapshot stores only the states, each in a record
+/// of its own. The queues and counts are rebuilt from the messages and dead letters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keys {
     /// The queue of each key that has messages or is blocked by a dead letter.
     pub lines: OrdMap<Arc<str>, KeyLine>,
     /// The state of each key that has one.
     pub states: OrdMap<Arc<str>, Payload>,
-    /// The bytes that the states count against `max_bytes`.
+    /// The bytes that the states of all keys count against the mailbox's `max_bytes`.
     pub state_bytes: u64,
     /// The number of messages in [`State::Behind`].
     pub behind: u64,
@@ -28,7 +29,7 @@ pub struct Keys {
 pub struct KeyLine {
     /// The only message of the key that a worker may get, or the dead letter that blocks the key.
     pub first: u64,
-    /// The other messages, by their position in [`State::Behind`].
+    /// The numbers of the messages that wait behind the key's first message, by their position in the key's queue.
     pub behind: OrdMap<u64, u64>,
 }
 

@@ -1,31 +1,33 @@
 //! How many messages a fast worker gets beyond its prefetch.
 //!
-//! Each result and each delivery goes through the log. A fast worker would finish its prefetch long before more arrives,
-//! so its node buffers further messages. A slow worker gets no buffer, because other workers could handle them sooner.
+//! Each result and each delivery goes through the Raft log. A fast worker would finish its prefetched messages long
+//! before more arrive, so its node buffers further messages for it. A slow worker gets no such buffer, because other
+//! workers could handle those messages sooner.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A worker's buffer holds as many messages as it settles in this cluster time, which covers a few round trips through
-/// the log.
+/// A node buffers as many extra messages for a worker as that worker finishes in this time. The time covers a few round
+/// trips through the Raft log, so the worker stays busy until the next delivery arrives.
 pub const AHEAD_FOR: Duration = Duration::from_millis(25);
-/// The maximum number of buffered messages per worker. A larger buffer would put more messages under suspicion if the
-/// node is lost.
+/// The most messages that a node buffers for one worker beyond its prefetch. If the node is lost, any of them may have
+/// caused the loss, so a larger buffer would put more messages under suspicion.
 pub const MOST_AHEAD: u32 = 1_000;
-/// If a worker settles nothing for this long, its pace counts as unknown and it gets no further buffer.
+/// If a worker finishes no message for about this long, its measured speed is discarded, and it gets no more messages
+/// beyond its prefetch.
 const REST: Duration = AHEAD_FOR.saturating_mul(4);
 
-/// Measures how quickly the run of a worker settles messages.
+/// Measures how quickly one run of a worker finishes messages. A fast run gets messages beyond its prefetch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
-    /// The start of the current measurement, in cluster time.
+    /// The cluster time at which the current measurement of the worker's speed began.
     pub since: Duration,
-    /// The number of messages that were settled in the current measurement.
+    /// The number of messages that the worker has finished since the time `since`.
     pub settled: u32,
     /// The number of messages that the run gets beyond its prefetch.
     pub ahead: u32,
-    /// Whether the pace is known, usually because one full measurement has finished.
+    /// Whether the worker's speed is known, usually because it has been measured for at least `AHEAD_FOR` (25 ms).
     pub known: bool,
 }
 
@@ -35,12 +37,15 @@ impl Pace {
         Self { since: now, settled: 0, ahead: 0, known: false }
     }
 
-    /// The pace of a run that was too slow for its buffer, so that its node returned messages untouched.
+    /// The pace of a worker that has proved too slow: its node has returned buffered messages that the worker never
+    /// started. Such a worker gets nothing beyond its prefetch until it has been measured again.
     pub fn slow(now: Duration) -> Self {
         Self { known: true, ..Self::new(now) }
     }
 
-    /// Counts one settled message, and computes the size of the buffer again if the measurement is complete.
+    /// Counts one message that the worker has finished. Once `AHEAD_FOR` (25 ms) has passed, this uses the measured
+    /// rate to recompute `ahead`, the number of messages that the worker gets beyond its prefetch, and begins a new
+    /// measurement.
     pub fn settle(&mut self, now: Duration) {
         self.settled = self.settled.saturating_add(1);
         let passed = now.saturating_sub(self.since);
@@ -49,13 +54,15 @@ impl Pace {
             let ahead = u32::try_from(ahead).unwrap_or(u32::MAX).min(MOST_AHEAD);
             *self = Self { since: now, settled: 0, ahead, known: true };
         } else if !self.known {
-            // During the first measurement, the count so far is a safe lower bound, so the buffer can grow at once.
-            // Later counts are not used early, because a worker may settle its messages in rare bursts.
+            // A new worker need not wait for its first measurement to end: it gets one extra message for each that it
+            // has finished. Later measurements must run to their end, because a short burst would overstate the
+            // worker's speed.
             self.ahead = self.settled.min(MOST_AHEAD);
         }
     }
 
-    /// Restarts a stale measurement. Call this when the run gets a message while it holds none.
+    /// Measures the worker's speed afresh if the last measurement is out of date. Call this when an idle worker gets a
+    /// message.
     pub fn begin(&mut self, now: Duration) {
         if self.is_stale(now) {
             *self = Self::new(now);

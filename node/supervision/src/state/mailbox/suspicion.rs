@@ -1,4 +1,5 @@
-//! What the rule for failed messages remembers about messages and workers. See `docs/failed-messages.md`.
+//! The state with which Pando tells messages that crash their worker from workers that are broken themselves. See
+//! `docs/failed-messages.md`.
 
 use std::time::Duration;
 
@@ -11,17 +12,18 @@ pub enum Suspicion {
     /// The message is not suspected, and may run beside any other.
     #[default]
     None,
-    /// The message may have caused a crash. It runs in a round of at most this many suspects.
+    /// The message was one of several that a worker held when it crashed. To find the cause, Pando retries it in a
+    /// batch of at most this many such messages.
     Among(u32),
-    /// The message has crashed a worker alone, and is retried alone.
+    /// The message has crashed a worker that ran no other message. It is therefore retried without other messages.
     Culprit,
 }
 
 /// The failures and crashes of a worker since its last success.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setbacks {
-    /// The numbers of the messages on which the worker failed or crashed. The set stops growing once the worker is
-    /// sick.
+    /// The numbers of the messages on which the worker failed or crashed. The set stops growing once the worker counts
+    /// as sick, which means that Pando blames the worker instead of the messages.
     pub messages: OrdSet<u64>,
     /// When the first failure or crash happened, in milliseconds since the Unix epoch.
     pub since: u64,
@@ -39,11 +41,14 @@ pub struct Setbacks {
     pub paused_until: Option<Duration>,
 }
 
-/// A test of whether a worker also dies without messages. Its next run gets none for a second.
+/// A test of whether a crashed worker also crashes without any message. For this test, its next run gets no messages
+/// for a second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quiet {
-    /// The messages that the worker had got and not started when it died. They wait for the result of the test.
+    /// The messages that the worker had received but not started when it crashed. They are held back until Pando knows
+    /// whether the worker also crashes while it has no messages.
     pub messages: Vec<u64>,
-    /// The cluster time at which the worker passes the test. It is `None` until the next run is ready.
+    /// The cluster time until which the restarted worker gets no messages. If it survives that long, it does not crash
+    /// by itself. This is `None` until the new run is ready.
     pub until: Option<Duration>,
 }

@@ -1,4 +1,5 @@
-//! Finds the workers of a mailbox that need special care, so that no delivery scans a large pool.
+//! An index of the workers of a mailbox that are sick, paused or reserved for certain messages. It saves each delivery
+//! from scanning a large pool for them.
 
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use super::{Mailbox, Worker};
 pub struct WorkerIndex {
     /// The sick workers that can take a message now.
     pub(crate) sick_and_free: OrdSet<Path>,
-    /// The workers that are not sick, and get no other message while they try the ones they hold in isolation.
+    /// The workers that are retrying messages in isolation, to see whether those cause a crash. They get no other
+    /// messages meanwhile. Sick workers are not listed.
     pub(crate) taken: OrdSet<Path>,
-    /// The workers that get no messages until a run has lasted a second.
+    /// The crashed workers that get no messages until their next run has lasted a second. This shows whether they also
+    /// crash without messages.
     pub(crate) quiet: OrdSet<Path>,
     /// When the pauses of workers end.
     pub(crate) pause_ends: OrdSet<(Duration, Path)>,
