@@ -16,11 +16,12 @@
 //!                 types
 //! ```
 //!
-//! The upper three import only `types`. The feature `json` adds the JSON of the command line and the HTTP API, and the
-//! feature `golden` is for tests. The rules are in `pando-supervision`, and nothing here starts a process.
+//! `spec_file`, `client` and `worker` import only `types`. The feature `json` adds the JSON of the command line and the
+//! HTTP API, and the feature `golden` is for tests. The replicated state machine is in `pando-supervision`, and nothing
+//! here starts a process.
 //!
-//! The public paths are released, and do not show the folders: `types::spec` is exported as [`spec`], for example.
-//! Code in this crate imports an item from the module that defines it.
+//! The public module paths must stay stable, and do not show these folders. For example, `types::spec` is exported as
+//! [`spec`]. Code in this crate imports an item from the module that defines it.
 
 #[cfg(feature = "client")]
 pub mod client;

@@ -69,7 +69,8 @@ pub struct SpecBundle {
     pub contents: BTreeMap<Checksum, Bytes>,
 }
 
-/// A spec with all that it sends: its small files, and the packages that are read again when they are sent.
+/// A spec with all local content that must be uploaded for it. Small files are held in memory. Large content, called
+/// packages, is read from the disk again during the upload.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SpecSources {
@@ -83,7 +84,7 @@ pub struct SpecSources {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ReadOptions {
-    /// The name of the tree, instead of the one in the file. Paths into the own tree follow it.
+    /// A name that replaces the tree's name in the file. Paths in the spec that point into this tree are renamed too.
     pub name: Option<TreeName>,
     /// Values for the variables that the file declares.
     pub variables: BTreeMap<String, String>,
@@ -94,7 +95,8 @@ pub struct ReadOptions {
 struct Surroundings<'a> {
     /// The folder in which relative paths begin. Without one, nothing is read from the disk.
     folder: Option<&'a Path>,
-    /// The options. Only callers that can send packages pass them.
+    /// The tree name and variables that the user chose. `None` also means that the spec may name only small files,
+    /// because the caller cannot upload large ones.
     options: Option<&'a ReadOptions>,
 }
 
@@ -181,7 +183,7 @@ pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
     read_file(path, None).map(|sources| sources.bundle)
 }
 
-/// Does the same as [`read_bundle`], and also takes large files, archives and images.
+/// Works like [`read_bundle`], but the spec may also name large local files, archives and images.
 pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     read_file(path, Some(options))
 }
@@ -198,7 +200,7 @@ pub fn read_sources_from(
 
 fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, SpecFileError> {
     let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
-    // This comes before the file is opened, because opening a pipe would block until it has a writer.
+    // Check that this is a regular file before opening it, because opening a pipe would block until it has a writer.
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(SpecFileError::NotAFile(path.to_owned()));
@@ -213,7 +215,8 @@ pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> 
     read_bundle_from(file_name, format, source, None).map(|bundle| bundle.spec)
 }
 
-/// Does the same as [`read_from`]. With a `folder`, in which relative paths begin, the spec may name local files.
+/// Works like [`read_from`], and also returns the content of the local files that the spec names. Their relative paths
+/// begin in `folder`. Without a `folder`, no local file is read.
 pub fn read_bundle_from(
     file_name: &str,
     format: Option<Format>,
@@ -258,7 +261,8 @@ fn parse_sources(
     if text.len() as u64 > MAX_FILE {
         return Err(SpecFileError::TooLarge { file_name: file_name.into() });
     }
-    // This moves no line or column, and a script in a multi-line string stays the same whichever editor saved it.
+    // Remove a byte order mark and convert CRLF to LF, so that a multi-line string has the same value whichever editor
+    // saved the file. The lines and columns of mistakes are not affected.
     let text = &text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let document = match format {
         Format::Toml => toml::parse(text),
@@ -271,7 +275,8 @@ fn parse_sources(
     })
 }
 
-/// A typing mistake in the extension may be the reason why a file is missing.
+/// A hint for the error about an unreadable spec file. It names the valid extensions if the path has another one,
+/// because a typo there may be why the file was not found.
 fn extension_hint(path: &Path) -> &'static str {
     let is_foreign = path.extension().is_some() && Format::of(path).is_none();
     if is_foreign { " (expected a name that ends in .toml or .json)" } else { "" }

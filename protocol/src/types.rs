@@ -1,4 +1,4 @@
-//! The shared types and the codec. This folder imports nothing from the other three.
+//! The shared types and the codec. This module imports nothing from `spec_file`, `client` or `worker`.
 //!
 //! Its modules form layers without cycles. A module imports only from lower layers, or from modules that stand before
 //! it in its own layer.
@@ -12,8 +12,8 @@
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
 //! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
 //!
-//! Some items are defined in a lower module than their released path suggests. For example, `job::JobSpec` is defined
-//! in `spec::job`, and `job` exports it again. Such submodules are `pub(crate)`, so that they add no public path.
+//! Some items are defined in a lower layer than their public path suggests. For example, `job::JobSpec` is defined in
+//! `spec::job`, and `job` re-exports it. Such submodules are `pub(crate)`, so that they add no public path.
 
 pub mod added;
 pub mod backup;

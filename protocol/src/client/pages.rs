@@ -11,21 +11,25 @@ use crate::client::page::{PageReceipt, PageRequest, PageResponse};
 use crate::types::message::Channel;
 use crate::types::rejection::Rejection;
 
-/// A node that sends no receipt in this time is taken for dead, and the next one is asked.
+/// The time in which a node must confirm that it received a request for a page. After that, the client treats the node
+/// as dead and asks the next one.
 const RECEIPT_LIMIT: Duration = Duration::from_millis(1_500);
-/// A page is given up if it makes no progress for this long. That includes the time for making it.
+/// The client gives up on a page if no data arrives for this long. The time in which the node renders the page counts
+/// too.
 const PAGE_LIMIT: Duration = Duration::from_secs(10);
-/// The time for an action, which may move a million dead letters.
+/// The time limit for the response to a submitted form. It is long, because one form may redrive a million dead
+/// letters.
 const ACTION_LIMIT: Duration = Duration::from_secs(300);
 
 impl Client {
-    /// Fetches a page or submits a form. A form is sent only once, and [`Rejection::Unknown`] means that its response
-    /// was lost.
+    /// Fetches a page of the dashboard, or submits a form. A form is never sent twice. If its response is lost, the
+    /// error is [`Rejection::Unknown`], and the action may or may not have happened.
     pub async fn page(&self, request: &PageRequest) -> Result<PageResponse, ClientError> {
         if request.form.is_none() {
             return Ok(self.read_page(request).await?.1);
         }
-        // The node of the last page may have died while the user read it.
+        // Fetch a small file first, to find a node that is alive. The form cannot be retried, and the node that served
+        // the previous page may have died since.
         let (connection, _) =
             self.read_page(&PageRequest { page: "icon.svg".into(), ..PageRequest::default() }).await?;
         let submit = async {
@@ -50,7 +54,8 @@ impl Client {
                 Err(_) => break,
             };
             let read = read(&connection, request).await;
-            // Another request may have found a better node already.
+            // The client switches to another node if this one failed or has no leader. It does not switch again if a
+            // concurrent request has already left this node.
             let is_in_use = lock(&self.current).connection.as_ref().is_some_and(|(current, _)| *current == index);
             if is_in_use && !matches!(read, Ok((PageReceipt::Current, _))) {
                 self.switch_endpoint();
@@ -73,7 +78,7 @@ async fn read(connection: &quinn::Connection, request: &PageRequest) -> Result<(
             reader.limit_silence(Some(PAGE_LIMIT));
             Ok((receipt, reader.expect_answer().await.map_err(|error| error.to_string())?))
         }
-        // An older node closes a stream of a channel that it does not know.
+        // The stream failed, but the connection is open. An older node does this if it does not know page requests.
         Err(_) if connection.close_reason().is_none() => Err("it runs an older pando that has no web page".into()),
         Err(error) => Err(error.to_string()),
     }

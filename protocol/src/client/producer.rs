@@ -1,4 +1,5 @@
-//! Sends many messages to one mailbox, in order. The messages that arrive during one request form the next one.
+//! Sends many messages to one mailbox, in order. Messages that are submitted while a request is in flight are sent
+//! together in the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::types::ids::Path;
 use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage, Sent};
 use crate::types::message::{Change, Changed, MailChanged, Reply};
 
-/// The capacity of the queue before the next request. If it is full, `submit` waits.
+/// The most messages that may be queued for the next request. If the queue is full, `submit` waits.
 const WAITING: usize = MAX_BATCH;
 
 /// Feeds one mailbox. Cheap to clone; messages of all clones keep the order in which they were submitted.
@@ -24,7 +25,7 @@ pub struct Producer {
 pub struct Receipt {
     /// The number of the message in the mailbox.
     pub number: u64,
-    /// Whether the mailbox already knew the id, so that the message was not sent again.
+    /// Whether the mailbox already had a message with this id. If so, it dropped this one as a duplicate.
     pub known: bool,
 }
 
@@ -39,8 +40,9 @@ struct Waiting {
 }
 
 impl Producer {
-    /// A producer for the mailbox at `to`. It repeats each request until `limit`, like [`Client::change`], so every
-    /// message is accepted once. Its task ends after the last clone is dropped and all submitted messages are answered.
+    /// Creates a producer for the mailbox at `to`. Like [`Client::change`], it retries each request for up to `limit`,
+    /// and a retry never duplicates a message. Its background task ends after the last clone of the producer is dropped
+    /// and all submitted messages are answered.
     ///
     /// Panics outside a tokio runtime.
     pub fn new(client: Arc<Client>, to: Path, limit: Duration) -> Self {
@@ -59,7 +61,7 @@ impl Producer {
     /// queued.
     pub async fn submit(&self, message: NewMessage) -> Pending {
         let (reply, pending) = oneshot::channel();
-        // The send cannot fail while the runtime lives, because the task outlives all senders.
+        // This send cannot fail while the runtime lives, because the receiving task runs until all producers are gone.
         _ = self.queue.send(Waiting { message, reply }).await;
         Pending(pending)
     }

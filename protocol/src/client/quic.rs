@@ -65,8 +65,8 @@ impl Tuning {
         }
     }
 
-    /// The settings for a client, which does not know how far away its cluster is. Its timeouts are long, but a node's
-    /// shorter idle timeout still applies.
+    /// The settings for a client, which does not know how far away its cluster is. The timeouts are therefore long. If
+    /// the node has a shorter idle timeout, the connection uses that one.
     pub fn client() -> Self {
         Self {
             idle: Duration::from_secs(10),
@@ -79,7 +79,8 @@ impl Tuning {
 
     fn transport(&self, search: PacketSearch, stream_window: u32) -> TransportConfig {
         let mut config = TransportConfig::default();
-        // The conversion fails only above 2^62 ms, which would turn the idle timeout off. No profile comes near that.
+        // The conversion fails only above 2^62 ms. The result is then `None`, which turns the idle timeout off. The
+        // timeouts of `lan`, `wan` and `client` are only seconds.
         config.max_idle_timeout(self.idle.try_into().ok());
         config.keep_alive_interval(Some(self.keep_alive));
         config.initial_rtt(self.initial_rtt);
@@ -106,9 +107,10 @@ impl Tuning {
 /// How a connection finds the largest packet that it can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PacketSearch {
-    /// A binary search with about nine probes. If the large probes arrive, they cost more than the handshake.
+    /// A binary search for the packet size, with about nine test packets. If the path carries large packets, this
+    /// search costs more than the handshake.
     Full,
-    /// One probe of [`LARGEST_PACKET`]. If it is lost, the connection keeps [`SMALLEST_PACKET`].
+    /// One test packet of the size [`LARGEST_PACKET`]. If it is lost, the connection keeps using [`SMALLEST_PACKET`].
     Brief,
 }
 
@@ -157,19 +159,18 @@ fn bind_with(
     Ok(Bound { endpoint, send_buffer, receive_buffer })
 }
 
-/// Uses this identity for incoming connections from now on. Existing connections are unchanged, and so are the reset
-/// keys, which come from the identity with which the endpoint was bound.
+/// Makes the endpoint present this identity to new incoming connections. Existing connections are unchanged. The keys
+/// for QUIC's stateless resets also stay those of the identity with which the endpoint was bound.
 pub fn accept_as(endpoint: &Endpoint, identity: &Identity, tuning: &Tuning) {
     endpoint.set_server_config(Some(server_config(PacketSearch::Full, identity, tuning)));
 }
 
-/// Uses this identity for the connections that this handle of the endpoint dials from now on. Other handles are
-/// unchanged.
+/// Makes `endpoint` present this identity when it dials from now on. Clones of the endpoint are not affected.
 pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     dial_with(Purpose::Requests, PacketSearch::Brief, endpoint, identity, tuning);
 }
 
-/// Works like [`dial_as`], and states a purpose to each node that is dialled.
+/// Works like [`dial_as`], but each new connection also tells the dialled node what it is for, such as heartbeats.
 pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let search = if purpose == Purpose::Session { PacketSearch::Brief } else { PacketSearch::Full };
     dial_with(purpose, search, endpoint, identity, tuning);
@@ -179,7 +180,8 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
     let mut client = quinn::ClientConfig::new(identity.configurations().quic_client.clone());
     let mut transport = tuning.transport(search, if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW });
     if purpose == Purpose::Session {
-        // A voter opens no stream here, and quinn prepares each allowed one at every try to dial.
+        // Allow no incoming streams, because a voter opens none on a session connection. Quinn would otherwise allocate
+        // state for each allowed stream on every attempt to dial.
         transport.max_concurrent_bidi_streams(0u32.into());
     }
     client.transport_config(Arc::new(transport));
@@ -187,7 +189,8 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
     endpoint.set_default_client_config(client);
 }
 
-/// Begins the handshake with a caller, with the settings that suit its purpose and its address.
+/// Begins the handshake of an incoming connection. Session connections and local clients use only one test packet to
+/// find the largest packet size. All other connections do a full search.
 pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
     let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
     let purpose = Purpose::of(&incoming);
@@ -204,9 +207,9 @@ fn server_config(search: PacketSearch, identity: &Identity, tuning: &Tuning) -> 
     server
 }
 
-/// The configuration of an endpoint that recognizes connections to an earlier process with the same key, and resets
-/// them at their first packet (RFC 9000, section 10.3). Otherwise a peer would keep such a connection until its idle
-/// timeout, and a new leader could not reach a node that has just restarted.
+/// Configures stateless resets (RFC 9000, section 10.3) with keys that survive a restart. A restarted node can then
+/// tell a peer at once that their old connection is gone. Otherwise the peer would keep using that connection until its
+/// idle timeout, and could not reach the node meanwhile.
 fn resetting_config(identity: &Identity) -> EndpointConfig {
     let resets = hmac::Key::new(hmac::HMAC_SHA256, &identity.derive("pando: QUIC stateless resets"));
     let [a, b, c, d, e, f, g, h, ..] = identity.derive("pando: QUIC connection ids");
@@ -260,8 +263,8 @@ impl From<DialError> for io::Error {
     }
 }
 
-/// Dials `host:port`, resolved now, and verifies that the certificate there carries `server_name`. The addresses of the host
-/// are tried side by side.
+/// Resolves and dials `host:port`, and verifies that the peer's certificate carries `server_name`. If the host has
+/// several addresses, they are tried concurrently.
 pub async fn dial(
     endpoint: &Endpoint,
     address: &str,
@@ -275,7 +278,8 @@ pub async fn dial(
         .map_err(|_| unresolved(format!("no answer within {limit:.1?}")))?
         .map_err(|e| unresolved(e.to_string()))?
         .collect();
-    // A refusal is a more useful error than the timeout of another address, so it is remembered.
+    // Remember the first failed handshake. If another address of the host only times out, that failure is the more
+    // useful error to report.
     let refusal = OnceLock::new();
     let attempt = |peer| {
         let refusal = &refusal;
@@ -337,11 +341,12 @@ const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours"
 /// The description of a peer that refuses our certificate.
 const REFUSED: &str = "the other side refuses the certificate shown";
 
-/// Whether a text from [`describe`] is about certificates of different CAs. The node is then up, and the caller has the
-/// wrong identity.
+/// Whether an error text from [`describe`] says that the two sides do not accept each other's certificates. The node is
+/// then running, but the client has the wrong identity.
 ///
-/// The released `ClientError::Unreachable` holds only these texts, so no typed value can travel with them. They come from
-/// this process and from the same two constants, so a new wording cannot break the comparison. It only chooses advice.
+/// This compares texts because `ClientError::Unreachable` holds only texts, and that public type cannot change.
+/// [`describe`] builds them from the same two constants, so rewording them is safe. The result only selects the advice
+/// in an error message.
 pub(super) fn is_certificate_mismatch(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(REFUSED)
 }
@@ -357,8 +362,8 @@ pub fn is_refusal(lost: &ConnectionError) -> bool {
     }
 }
 
-/// The refusal for a peer that negotiated an unsupported protocol version, or `None` if this build speaks its version.
-/// Call this for each accepted connection before you read from it.
+/// Returns an error text if the peer negotiated a protocol version that this build does not speak, and otherwise
+/// `None`. Call this for each accepted connection before you read from it.
 pub fn other_version(connection: &Connection) -> Option<String> {
     let agreed = agreed_version(connection)?;
     (!tls::is_our_protocol(Some(&agreed))).then(|| tls::versions_meet(&String::from_utf8_lossy(&agreed)))
@@ -378,26 +383,29 @@ fn alert(code: u64) -> Option<u64> {
     (0x100..0x200).contains(&code).then(|| code - 0x100)
 }
 
-/// The most bytes in a packet, if the path supports that. Loopback and data centre networks do, and fewer packets cost
-/// less. Quinn passes up to ten packets to the kernel at once, and the kernel takes at most 64 KiB.
+/// The largest packet size in bytes, for network paths that support it, such as loopback. Fewer and larger packets cost
+/// less CPU time. The size cannot be much larger, because quinn passes ten packets to the kernel in one call, and one
+/// call takes at most 64 KiB.
 const LARGEST_PACKET: u16 = 6_500;
 /// Every path carries packets of this size (RFC 9000, section 14).
 const SMALLEST_PACKET: u16 = 1_200;
 
-/// The initial congestion window, which holds ten of the largest packets. RFC 9002 (section 7.2) allows 14,720 bytes,
-/// and quinn uses 12,000, which holds only one large packet. A mostly idle connection would send that packet, and then
-/// wait 25 ms for the delayed acknowledgement. On a long path, quinn paces the packets over a round trip.
+/// The initial congestion window, which holds ten of the largest packets. Quinn's default of 12,000 bytes holds only
+/// one, and RFC 9002 (section 7.2) allows just 14,720. With so small a window, a mostly idle connection would send one
+/// packet and then wait 25 ms for its delayed acknowledgement. The larger window causes no burst on a long path,
+/// because quinn spreads the packets over a round trip.
 const INITIAL_WINDOW: u64 = 10 * LARGEST_PACKET as u64;
 
 /// The requested size of each socket buffer. The kernel's usual 208 KiB overflow during bursts of Raft appends.
 pub const BUFFER_ASKED: usize = 4 << 20;
 
-/// The shortest time between two stateless resets. It can be short, because a reset is smaller than the packet that it
-/// answers. A peer with several connections needs a reset for each.
+/// The shortest time between two stateless resets, which tell a peer that its connection no longer exists. It is short
+/// because a peer needs one reset for each of its connections. Frequent resets cannot amplify an attack, since each is
+/// smaller than the packet that it answers.
 const SHORTEST_BETWEEN_RESETS: Duration = Duration::from_millis(1);
-/// Streams that one peer may have open at once; further ones wait at the peer.
+/// The most streams that one peer may have open at once. The peer has to wait before it can open more.
 const MAX_STREAMS: u32 = 1024;
-/// Callers that may wait to be accepted. The node limits the handshakes that follow.
+/// The most incoming connections that may wait to be accepted. The node limits concurrent handshakes separately.
 const MAX_INCOMING: usize = 256;
 /// The receive window of one stream, which holds two frames of the largest size.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -409,5 +417,6 @@ const CONNECTION_WINDOW: u32 = 32 << 20;
 const NO_COMMON_PROTOCOL: u64 = 120;
 /// The TLS alert `unknown_ca`.
 const UNKNOWN_CA: u64 = 48;
-/// The TLS alert `decrypt_error`. A signature was not verified, for example that of a CA with our name and another key.
+/// The TLS alert `decrypt_error`, which means that a signature is invalid. This happens if the peer's CA has the same
+/// name as ours but another key.
 const DECRYPT_ERROR: u64 = 51;

@@ -15,7 +15,8 @@ pub struct FileReplacement {
 }
 
 impl FileReplacement {
-    /// Replaces `path` through `NAME.new`. Two replacements must not use the same temporary file at once.
+    /// Prepares to replace `path`, with `.new` appended to its name as the temporary file. Two replacements must not
+    /// use the same temporary file at once.
     pub fn of(path: &Path) -> Self {
         Self { path: path.to_owned(), temporary: path.with_added_extension("new"), mode: 0o666, owner: None }
     }
@@ -38,8 +39,9 @@ impl FileReplacement {
         self.write_timed(bytes, || (), || ())
     }
 
-    /// Works like [`Self::write`], and lets the caller time the steps. It calls `begin_sync` before each sync and
-    /// `begin` before each other step, and drops the result when the step has ended.
+    /// Works like [`Self::write`], but lets the caller measure each file operation. `begin_sync` is called before each
+    /// fsync, and `begin` before the write and the rename. Their result, such as a timer guard, is dropped when that
+    /// operation ends.
     pub fn write_timed<T>(&self, bytes: &[u8], begin: impl Fn() -> T, begin_sync: impl Fn() -> T) -> io::Result<()> {
         let sync = |file: File| during(begin_sync(), || file.sync_all());
         during(begin(), || self.write_temporary(bytes))

@@ -52,10 +52,10 @@ fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
     );
 }
 
-/// What a node does with one request: answers, or (`None`) drops the connection.
+/// How a fake node handles one request. It returns the frames of the answer, or `None` to close the connection.
 type Rule = dyn Fn(Call) -> Option<Vec<Vec<u8>>> + Send + Sync;
 
-/// A fake node that answers every request by one rule.
+/// A fake node that answers every request by calling one function.
 struct FakeNode {
     address: String,
     accepting: JoinHandle<()>,
@@ -346,7 +346,8 @@ async fn an_admin_cannot_stand_in_for_a_node() {
     accepting.abort();
 }
 
-/// Both ends of one stream between two nodes, the name of the dialling node, and the handles that keep the stream open.
+/// Opens a stream between two nodes. Returns its writer, its reader, the name of the dialling node, and the handles
+/// that keep the stream open.
 async fn stream_pair(
     folder: &Path,
 ) -> (FrameWriter, FrameReader, PeerName, (Endpoint, Endpoint, Connection, Connection)) {
@@ -424,7 +425,7 @@ async fn endpoints_without_a_port_are_refused() {
     }
 }
 
-/// A message whose payload is the number that the fake mailbox gives it.
+/// A request that sends one message. Its payload is `number`, which the fake node returns as the message's number.
 fn message(number: u64) -> Change {
     let payload = Payload::from(number.to_string().into_bytes());
     let messages = vec![NewMessage { id: None, headers: Default::default(), payload }];
@@ -450,8 +451,8 @@ fn taken_in(write: &Write) -> Result<Changed, Rejection> {
 /// The number of a message that the mailbox refuses.
 const REFUSED: u64 = 7;
 
-/// Sends one message, and then ten at the same time. The node accepts batches only if `takes_several` is set. Returns
-/// the number of writes in each request.
+/// Sends one message, and then ten concurrently, to a fake node. That node accepts several writes in one request only
+/// if `takes_several` is set. Returns the number of writes in each request that it accepted.
 async fn ten_at_once(takes_several: bool) -> Vec<usize> {
     let folder = TempDir::new().unwrap();
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
@@ -543,7 +544,8 @@ async fn a_read_leaves_a_busy_node_and_is_refused_if_all_are_busy() {
     let refusal = client(folder.path(), &[&busy_nodes[0].address, &busy_nodes[1].address]).call(read(), LIMIT).await;
     assert!(matches!(refusal, Err(ClientError::Refused(Rejection::Busy { .. }))), "{refusal:?}");
 
-    // After a slow refusal, only the next call goes to the other node.
+    // The first node is busy, and the second is free. If the "busy" answer takes over 100 ms, the first call fails and
+    // only the second call reaches the free node. So the test accepts a success of either call.
     let client = client(folder.path(), &[&busy_nodes[0].address, &free.address]);
     let answers = [client.call(read(), LIMIT).await.ok(), client.call(read(), LIMIT).await.ok()];
     assert!(answers.contains(&leader("n3").ok()), "{answers:?}");
@@ -563,11 +565,12 @@ async fn a_change_is_repeated_until_its_node_is_no_longer_busy() {
 
 #[tokio::test]
 async fn an_answer_comes_in_parts_up_to_its_limit() {
-    // The version and the length of the text take six bytes.
+    // Make a text whose encoding has exactly the largest allowed size. The version byte and the length take six bytes.
     let length = codec::ANSWER_LIMIT - 6;
     let largest = codec::encode::<{ codec::ANSWER_LIMIT }>(&"x".repeat(length)).unwrap();
     assert_eq!(largest.len(), codec::ANSWER_LIMIT);
-    // Each connection is made just before its use, because it would time out while this thread encodes or decodes so much.
+    // Connect only now, and again for the second case. An open connection would time out while this thread is busy
+    // encoding or decoding 256 MiB.
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
     let (sent, read) = tokio::join!(writer.send_answer(largest.into()), reader.expect_answer::<String>());
@@ -598,7 +601,8 @@ async fn a_reader_waits_for_a_frame_that_keeps_coming_but_not_for_one_that_stops
     assert!(matches!(timeout(LIMIT, reader.expect::<String>()).await.unwrap(), Err(FrameError::Silent(_))));
 }
 
-/// A node that answers a write after `takes`. If it `hangs`, it answers nothing else meanwhile.
+/// Starts a fake node that answers each write after the delay `takes`. If `hangs` is set, it delays all other requests
+/// too, so that it looks dead to the client.
 fn slow_node(folder: &Path, takes: Duration, hangs: bool) -> FakeNode {
     let endpoint = bound(folder, "n1");
     let address = endpoint.local_addr().unwrap().to_string();
@@ -650,7 +654,7 @@ async fn a_page_may_take_long_while_it_makes_progress() {
         let (send, _request) = connection.accept_bi().await.unwrap();
         let mut writer = FrameWriter::new(send);
         writer.send(&PageReceipt::Current).await.unwrap();
-        // These twelve pieces take longer than the client waits in silence.
+        // Send the page in twelve pieces, one per second. In total, that exceeds the client's 10 s timeout for silence.
         for piece in codec::frame(&page).unwrap().chunks(8_500) {
             sleep(Duration::from_secs(1)).await;
             writer.send_unchanged(piece).await.unwrap();

@@ -1,7 +1,8 @@
 //! Pando's use of TLS: version 1.3 only, certificates of the cluster's CA on both sides, and the protocol version in
 //! ALPN.
 //!
-//! The cryptography is named here and never taken from a process-wide default, which another library could have set.
+//! Each configuration names its crypto provider. None uses the process-wide default of rustls, which another library
+//! could have set.
 
 use std::io;
 use std::sync::Arc;
@@ -35,14 +36,15 @@ pub fn server(identity: &Identity) -> Arc<ServerConfig> {
     identity.configurations().server.clone()
 }
 
-/// Whether the handshake agreed on a version that this build speaks. A successful handshake does not prove that: TLS
-/// over TCP accepts a peer without ALPN, and QUIC accepts the foreign versions in [`versions_to_answer`].
+/// Whether the TLS handshake agreed on a protocol version that this build speaks. A handshake can succeed without that.
+/// Over TCP, a peer may offer no version at all. Over QUIC, a node also accepts the unsupported versions in
+/// [`versions_to_answer`], so that it can explain its refusal.
 pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
     agreed.is_some_and(|agreed| SPOKEN.contains(&agreed))
 }
 
-/// The error text for a peer that connected with the protocol version `theirs`. It names both sides' versions, and
-/// suits both sides.
+/// The error text for a peer that connected with the unsupported protocol version `theirs`. It names the versions of
+/// both sides, so either side can show it.
 pub fn versions_meet(theirs: &str) -> String {
     let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!(
@@ -51,7 +53,7 @@ pub fn versions_meet(theirs: &str) -> String {
     )
 }
 
-/// The error text for a handshake that failed because of the protocol version, without revealing the peer's version.
+/// The error text for a handshake that failed because of the protocol version, if the peer's version is unknown.
 pub fn another_version() -> String {
     let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!("the other side speaks another version of the protocol than {ours}: run the same version of pando on both")
@@ -74,8 +76,8 @@ pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// The cryptography within a cluster. If both sides offer P-384, the library chooses it. That takes many times as long as
-/// X25519, and each command of the command line pays for a handshake.
+/// The crypto provider for connections within a cluster. It prefers the key exchange X25519 and leaves out P-384, which
+/// rustls would otherwise choose. P-384 is many times slower, and every `pando` command waits for a handshake.
 fn cluster_provider() -> CryptoProvider {
     let mut provider = provider();
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
@@ -117,7 +119,8 @@ fn client_config(
         .with_root_certificates(roots)
         .with_client_cert_resolver(own);
     config.alpn_protocols = SPOKEN.map(Vec::from).into();
-    // Each connection shows and checks certificates anew; early data could be replayed.
+    // Turn off session resumption. Each connection then checks the certificates again, and cannot send 0-RTT data,
+    // which an attacker could replay.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

@@ -1,13 +1,15 @@
-//! Finds the cause of syntax errors that come from pasting or saving: invisible characters, typographic quotes and
-//! code fences. A parser reports only what follows from them.
+//! Finds the cause of syntax errors that come from pasting or saving: invisible characters, typographic quotes and code
+//! fences. The parser's own errors would describe only the symptoms.
 
 use super::invisible::{describe, is_invisible};
 use super::mistake::RawMistake;
 
-/// Only the first findings are examined, because a line may be as long as the file.
+/// The number of syntax errors whose lines are searched for pasted characters. It limits the work, because each of
+/// these lines may be as long as the file.
 const EXAMINED: usize = 10;
 
-/// Replaces each finding whose line has such a character with one that points to the character.
+/// Improves the parser's syntax errors. If the line of an error has an invisible character or a typographic quote, the
+/// error is replaced with one that points to that character.
 pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMistake> {
     if let Some(at) = text.find('\r').filter(|_| !text.trim_end().contains('\n')) {
         let what = "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends";
@@ -29,7 +31,7 @@ pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMista
     findings
 }
 
-/// The first such character in the first line of `text` that is outside of strings and comments.
+/// Finds the first invisible character or typographic quote in the first line of `text`, outside strings and comments.
 fn first_pasted_character(text: &str) -> Option<(usize, char)> {
     let mut quote = None;
     let mut characters = text.char_indices();

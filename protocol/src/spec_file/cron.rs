@@ -1,4 +1,5 @@
-//! The times of a cron expression in a time zone. The rules must not use this, because zone data differs between machines.
+//! Computes the times of a cron expression in a time zone. The replicated state machine must not use this module,
+//! because time zone data differs between machines, and voters would reach different states.
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use croner::{Cron, YEAR_UPPER_LIMIT};
@@ -7,8 +8,9 @@ use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 
 use crate::types::{cron_fields, human};
 
-/// Fifty years before the library gives up a search. Every date meets every weekday in that span, so a search from here
-/// finds out quickly whether an expression ever matches.
+/// A time fifty years before the last year that the cron library searches, in milliseconds since the Unix epoch. The
+/// check for an expression that never matches starts here, so that it ends quickly. Fifty years are enough, because
+/// every date falls on every weekday in that span.
 const LATE_START: u64 = (YEAR_UPPER_LIMIT as u64 - 50 - 1970) * 31_556_952_000;
 
 /// A cron expression with its time zone.
@@ -33,7 +35,8 @@ pub enum BadCron {
 }
 
 impl CronTimes {
-    /// Reads an expression and looks up its zone. The machine's zone data comes first, because it may be newer than Pando's.
+    /// Parses a cron expression and looks up its time zone. It prefers the machine's time zone database, which may be
+    /// newer than the one built into Pando.
     pub fn new(expression: &str, zone: &str) -> Result<Self, BadCron> {
         let unreadable = |_| BadCron::Expression(mistake_in(expression));
         let cron = parser_for(expression).parse(expression).map_err(unreadable)?;
@@ -52,7 +55,8 @@ impl CronTimes {
     }
 }
 
-/// The library does not say which field it refuses, so each field is tried alone.
+/// Describes what is wrong with an invalid cron expression. The cron library does not say which field it refuses, so
+/// this parses each field alone.
 fn mistake_in(expression: &str) -> String {
     let Some(fields) = cron_fields::fields(expression) else {
         return match expression.split_whitespace().count() {
@@ -71,8 +75,9 @@ fn mistake_in(expression: &str) -> String {
     refused.map_or_else(|| "its fields do not go together".into(), |(_, (text, field))| field.mistake(text))
 }
 
-/// Vixie cron decides two things by whether fields begin with a star: whether a job has a fixed time of day when the
-/// clocks change, and whether both the day and the weekday must match.
+/// Returns a parser that treats this expression as Vixie cron does. If the minute or the hour begins with `*`, the job
+/// has no fixed time of day, which matters when daylight saving time changes. If the day or the weekday begins with
+/// `*`, a date must match both of these fields, and otherwise only one.
 fn parser_for(expression: &str) -> CronParser {
     let builder = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
     let stars: Vec<bool> = expression.split_whitespace().map(|field| field.starts_with('*')).collect();

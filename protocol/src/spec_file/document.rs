@@ -62,7 +62,7 @@ impl Element {
     }
 }
 
-/// Describes the token or the end at offset `at`, for the words "found ..." in a syntax error.
+/// Describes the token at offset `at`, or the end of the line or file there. Syntax errors put this after "found".
 pub(super) fn found(text: &str, at: usize) -> String {
     let rest = text.get(at..).unwrap_or_default().trim_start_matches([' ', '\t']);
     if let Some(c) = rest.chars().next().filter(|c| is_invisible(*c)) {

@@ -1,6 +1,8 @@
-//! Advice for keys that other supervisors have, and for `hidden`, which `pando spec` prints.
+//! Advice for unknown keys in a spec file. It covers the keys of tools such as systemd and Compose, and the placeholder
+//! `hidden`, which `pando spec` prints in place of a secret.
 
-/// Pando's key for a key of systemd, Compose, Nomad or Kubernetes, if it is among the `known` ones.
+/// Translates a key of systemd, Compose, Nomad or Kubernetes into Pando's key, such as `replicas` into `count`. Returns
+/// `None` unless the result is among the `known` keys.
 pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w str>) -> Option<String> {
     let ours = match word.to_lowercase().replace(['_', '-'], "").as_str() {
         "liveness" | "livenessprobe" | "healthcheck" | "health" | "watchdogsec" => "alive",

@@ -23,7 +23,8 @@ pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     if findings.is_empty() { Ok(element) } else { Err(findings) }
 }
 
-/// Allows only the JSON of RFC 8259. The parser knows many relaxed forms, which other readers of the file would refuse.
+/// Parser options that allow only the JSON of RFC 8259. By default, this parser accepts extensions such as comments,
+/// and other tools could not read such a spec file.
 fn strict() -> ParseOptions {
     ParseOptions {
         allow_comments: false,

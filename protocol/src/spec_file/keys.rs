@@ -1,6 +1,8 @@
-//! The list of all spec keys. A row makes a key known and says how its value is read, so no key can go unread.
+//! The lists of all spec keys. Each entry both allows a key and says how its value is read, so a key cannot be accepted
+//! and then ignored.
 //!
-//! To add a key, add its field to the spec and one row here. If its value needs a new method, describe that in `schema.rs` too.
+//! To add a key, add its field to the spec and one entry here. If a new method of `SpecReader` reads its value, also
+//! give that method a JSON type in `schema.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::types::spec::{
     ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
 };
 
-/// A key of a table that is read into a `T`.
+/// One allowed key of a table in a spec file, with the function that stores its value in a `T`.
 pub(super) struct SpecKey<T> {
     pub name: &'static str,
     pub read: fn(&mut SpecReader<'_>, &Element, &mut T),
@@ -66,7 +68,7 @@ macro_rules! key {
 /// The keys of the root and of children, each with the kinds of members that have it.
 pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
-    // The values of variables are in place before any key is read.
+    // There is nothing to read here, because variables are substituted before any key is read.
     (ROOT, SpecKey { name: "variables", read: |_, _, _| (), shape: shape!(variables()) }),
     (CHILDREN, part_of_path("id")),
     (PROCESSES, key!("command" => process.command = command())),
@@ -318,7 +320,8 @@ pub(super) enum MemberKind {
     Supervisor,
     /// A child with `command`.
     Process,
-    /// A child with both or neither. That is a mistake, and the keys of both kinds are read to find further ones.
+    /// A child with both `command` and `children`, or with neither. That is a mistake. The keys of processes and of
+    /// supervisors are still read, to report further mistakes.
     Undecided,
 }
 
@@ -341,7 +344,8 @@ pub(super) fn is_member_key(name: &str) -> bool {
     MEMBER.iter().any(|(_, key)| key.name == name)
 }
 
-/// A key that is read before all others, because mistakes are recorded under the member's path.
+/// Allows the key `name` or `id`, but does not read it. Its value is read earlier, because it is part of the member's
+/// path, under which the positions of all other keys are recorded.
 const fn part_of_path(name: &'static str) -> SpecKey<MemberKeys> {
     SpecKey { name, read: |_, _, _| (), shape: shape!(string()) }
 }
@@ -360,7 +364,7 @@ pub(super) struct MemberKeys {
     pub when_spent: Option<WhenSpent>,
     pub children: Vec<ChildSpec>,
     pub process: ProcessSpec,
-    /// The variables with values, and those with files.
+    /// Two maps of environment variables: those with literal values, and those whose values are read from files.
     pub environment: [BTreeMap<String, String>; 2],
     pub limits: ResourceLimits,
     pub checks: CheckOptions,
@@ -498,7 +502,7 @@ pub(super) struct FileKeys {
     pub pieces: Option<Box<[Checksum]>>,
 }
 
-/// Stands in for a command that is missing or has a mistake. The spec is refused in both cases.
+/// A placeholder for a command that is missing or invalid. It never runs, because such a spec is refused.
 fn unread_command() -> Command {
     Command { program: "unread".into(), args: Vec::new() }
 }

@@ -21,7 +21,7 @@ pub struct Mistake {
     pub what: String,
     /// The most similar known word, if there is one.
     pub nearest: Option<String>,
-    /// What would be valid there. It is `None` if `what` already says so.
+    /// A description of what would be valid at this position. It is `None` if `what` already includes that.
     pub expected: Option<String>,
     excerpt: Excerpt,
 }
@@ -49,11 +49,11 @@ impl RawMistake {
     }
 }
 
-/// The most mistakes that are listed. People read only the first few, and a file full of mistakes must not take
-/// minutes.
+/// The most mistakes that are reported for one file. People read only the first few, and formatting all mistakes of a
+/// large broken file could take minutes.
 const MAX_MISTAKES: usize = 500;
 
-/// The findings as mistakes in the order of the text, each once.
+/// Gives each mistake its line and column, sorts the mistakes by position, and removes duplicates.
 pub(super) fn located(text: &str, mut findings: Vec<RawMistake>) -> Vec<Mistake> {
     findings.sort_by(|a, b| (a.span.start, &a.what).cmp(&(b.span.start, &b.what)));
     findings.dedup_by(|a, b| a.span == b.span && a.what == b.what);
@@ -90,12 +90,13 @@ fn floor(text: &str, at: usize) -> usize {
 }
 
 impl Excerpt {
-    /// The part of a line around its character `at` (from 0), of which `marked` characters are wrong.
+    /// Cuts an excerpt from `line` around the character at index `at`. Carets mark `marked` characters from there.
     fn of(line: &str, at: usize, marked: usize) -> Self {
         const BEFORE: usize = 60;
         const MOST: usize = 120;
         let skipped = at.saturating_sub(BEFORE);
-        // A tab takes one column here, so that the caret stands below its word whatever the terminal does with tabs.
+        // Show a tab as one space, so that the caret lines up with the wrong word regardless of the terminal's tab
+        // width.
         let printable = |c: char| match c {
             '\t' => ' ',
             c if is_invisible(c) => char::REPLACEMENT_CHARACTER,

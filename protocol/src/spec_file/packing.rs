@@ -1,7 +1,8 @@
-//! Turns local files into the pieces of a package, without holding more than one piece in memory.
+//! Cuts a large file, or a tar archive of a folder, into pieces for upload. Together, these pieces are a package. Only
+//! one piece is in memory at a time.
 //!
-//! A piece ends at a place that depends on the name of a file and on the position in it. So a change to one file
-//! changes only the pieces around it, and the others need not be sent again.
+//! The cuts in an archive depend on the names of the files and on offsets within each file. A change to one file
+//! therefore changes only the pieces around it, and the other pieces need not be uploaded again.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,14 +15,14 @@ use super::scan::{Entry, EntryKind, unreadable};
 use crate::types::checksum::Checksum;
 use crate::types::files::MAX_SENT_FILE;
 
-/// A piece ends at the first suitable place after so many bytes.
+/// Once an uploaded piece has this many bytes, it ends at the next allowed cut.
 const SHORTEST_PIECE: usize = MAX_SENT_FILE / 2;
-/// Within a file, a piece may end at each multiple of this.
+/// Within one file of an archive, a cut between uploaded pieces is allowed at each multiple of this many bytes.
 const BLOCK: u64 = 512 << 10;
-/// A piece may end before one in this many small files, on average.
+/// A cut between uploaded pieces is allowed before one in this many small files, chosen by a hash of the file name.
 const FILES_BETWEEN_PLACES: u8 = 16;
 
-/// A package whose content is on the disk of the client.
+/// A large file, folder, archive or image on the client's disk, which is uploaded in pieces.
 #[derive(Debug, Clone)]
 pub struct LocalPackage {
     /// The file or folder that the spec names.
@@ -45,8 +46,8 @@ impl LocalPackage {
         Ok(package)
     }
 
-    /// Reads the files again, and passes each piece to `take` until that returns false. This blocks. It fails if a file
-    /// has changed since the spec was read.
+    /// Reads the files from the disk, and passes each piece for upload to `take`, until `take` returns false. This
+    /// blocks the thread. It fails if a file has changed since the spec was read.
     pub fn read(&self, mut take: impl FnMut(Checksum, Bytes) -> bool) -> Result<(), String> {
         let mut expected = self.pieces.iter();
         let mut is_stopped = false;
@@ -110,7 +111,8 @@ fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind
             archive.append_link(&mut header, name, target)
         }
         EntryKind::File { bytes } => {
-            // The header goes first, and the content follows in blocks between which a piece may end.
+            // Write only the tar header here. The content is copied in blocks below, so that an uploaded piece can end
+            // between two blocks.
             header.set_size(*bytes);
             archive.append_data(&mut header, name, io::empty())?;
             let mut file = File::open(path)?;
@@ -134,7 +136,8 @@ fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind
 struct Cutter<'t> {
     piece: Vec<u8>,
     take: &'t mut dyn FnMut(Vec<u8>) -> io::Result<()>,
-    /// Whether a piece was refused. The archive writes its end when it is dropped, which must not make another piece.
+    /// Whether `take` has returned an error. No further piece is passed to it then, although the tar builder still
+    /// writes its trailer when it is dropped.
     has_failed: bool,
 }
 

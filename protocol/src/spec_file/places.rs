@@ -21,41 +21,44 @@ pub(super) struct Places {
     members: BTreeMap<Path, TextSpan>,
     keys: BTreeMap<(Path, String), KeySpans>,
     unread_children: BTreeSet<Path>,
-    /// The backoff of each child that has this key, with the defaults filled in.
+    /// The backoff of each child that sets the key `backoff`, with the defaults filled in.
     backoffs: BTreeMap<Path, Backoff>,
 }
 
 impl Places {
-    /// Records the position of a member. That is its name, or else the start of its table.
+    /// Records where a member is in the file. `span` is the position of its name, or of its table if it has no name.
     pub fn member(&mut self, at: &Path, span: TextSpan) {
         self.members.insert(at.clone(), span);
     }
 
-    /// Records a key of a member. A nested key has dots, as in `backoff.base`.
+    /// Records where a key of the member `at` is in the file. A nested key has dots, as in `backoff.base`.
     pub fn key(&mut self, at: &Path, key: String, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
         self.keys.insert((at.clone(), key), KeySpans { entry: span, value: entry.element.span.clone() });
     }
 
-    /// Records an environment variable. Its mistakes point to its name instead of its value.
+    /// Records where an environment variable is in the file. Errors about it will point to its name, not its value.
     pub fn variable(&mut self, at: &Path, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
         let place = KeySpans { entry: span, value: entry.key_span.clone() };
         self.keys.insert((at.clone(), format!("env.{}", entry.key)), place);
     }
 
-    /// Records that some children of a supervisor could not be read, so that their absence causes no further mistake.
+    /// Records that some children of a supervisor could not be read. Validation errors about its list of children are
+    /// then dropped, because they may only be a result of that.
     pub fn unread_children(&mut self, at: &Path) {
         self.unread_children.insert(at.clone());
     }
 
-    /// Records the backoff of a child, so that a mistake in it can name its default values.
+    /// Records the backoff of a child, so that an error about its `base` and `cap` can show a default that the file
+    /// does not contain.
     pub fn backoff(&mut self, at: &Path, backoff: Backoff) {
         self.backoffs.insert(at.clone(), backoff);
     }
 
-    /// Adds positions to the mistakes from the validation of the whole spec. A value in `findings` could not be read
-    /// and was replaced by its default, so mistakes that follow only from that default are dropped.
+    /// Gives each validation error in `mistakes` its position in the file. `findings` are the earlier errors about
+    /// unreadable values, which were replaced by defaults. A validation error that may only result from such a default
+    /// is dropped.
     pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[RawMistake]) -> Vec<RawMistake> {
         let unreadable = self.unreadable(findings);
         mistakes
@@ -82,12 +85,13 @@ impl Places {
         self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
     }
 
-    /// If the default cap conflicts with the base in the file, the mistake points to that base.
+    /// The position of `backoff.base`, for an error about a `backoff.cap` that the file leaves at its default.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
         self.written(&mistake.at, "backoff.base").filter(|_| mistake.key == "backoff.cap")
     }
 
-    /// The message of a mistake. It calls a value a default if the file does not have it.
+    /// The text of a validation error. If the backoff's cap is below its base and the file omits one of the two, the
+    /// text says that this one is a default.
     fn message_of(&self, mistake: &SpecMistake) -> String {
         let SpecMistake { at, key, what } = mistake;
         match self.backoffs.get(at).filter(|backoff| key == "backoff.cap" && backoff.cap < backoff.base) {
@@ -101,7 +105,8 @@ impl Places {
         let (below, top): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
-            // The span of `children` contains the mistakes of all descendants, which say nothing about the key itself.
+            // Leave out the key `children`. Its text spans all descendants, so any error in them would wrongly mark it
+            // as unreadable.
             .filter(|((_, key), _)| key != "children")
             .partition(|((_, key), _)| key.contains('.'));
         let below = Layer::of(below);
@@ -113,7 +118,7 @@ impl Places {
     }
 }
 
-/// Keys of one level, none of which overlaps another, in the order of the text.
+/// The positions of the spec keys of one nesting level, sorted for a binary search. They do not overlap.
 struct Layer<'p>(Vec<(&'p TextSpan, &'p (Path, String))>);
 
 impl<'p> Layer<'p> {
@@ -130,7 +135,8 @@ impl<'p> Layer<'p> {
     }
 }
 
-/// The keys whose values could not be read. For a table, these are its unreadable keys, or else the table itself.
+/// The spec keys whose values could not be read. An error inside a table counts for the nested key that contains it,
+/// such as `backoff.base`. If there is no such key, it counts for the whole table.
 struct UnreadableKeys {
     keys: BTreeSet<(Path, String)>,
 }
@@ -140,7 +146,8 @@ impl UnreadableKeys {
         let SpecMistake { at, key, what: _ } = mistake;
         let is_unreadable = |path: &Path, key: &str| self.keys.contains(&(path.clone(), key.into()));
         let follows = match key.as_str() {
-            // Whether a budget can be exhausted depends on the backoff of every child.
+            // The check of a restart budget uses the backoff of every child, so any unreadable key of this member or
+            // below it may have caused the error.
             "intensity" => self.keys.iter().any(|(path, _)| path.is_within(at)),
             "significant" => {
                 is_unreadable(at, "restart")

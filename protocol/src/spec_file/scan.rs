@@ -8,7 +8,8 @@ use glob::{MatchOptions, Pattern};
 
 use crate::types::package::{MAX_PACKAGE_BYTES, MAX_PACKAGE_FILES};
 
-/// Tools change these folders all the time, and each change would restart the child.
+/// The folders that are never uploaded. Git and Python change them all the time, so each `pando apply` would see new
+/// files and restart the child.
 const SKIPPED: [&str; 2] = [".git", "__pycache__"];
 
 /// A file, folder or link on the disk of the client.
@@ -54,7 +55,8 @@ impl Exclusion {
     }
 }
 
-/// Lists `top` and all below it. A folder comes before its content, and names are sorted. `top` has the empty name.
+/// Lists `top` and everything below it, sorted by name, with each folder before its content. Names are relative to
+/// `top`, so the name of `top` itself is empty.
 pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     let mut waiting = vec![(top.to_owned(), String::new())];
@@ -87,7 +89,7 @@ pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Resul
         files += usize::from(!metadata.is_dir());
         bytes += if metadata.is_file() { metadata.len() } else { 0 };
         entries.push(Entry { path, name, mode: metadata.permissions().mode() & 0o777, kind });
-        // Folders count too, so that a loop of symbolic links comes to an end.
+        // The second condition also counts folders. It ends the scan of a symbolic link loop that has no files.
         if files > MAX_PACKAGE_FILES || entries.len() + waiting.len() > 2 * MAX_PACKAGE_FILES {
             return Err(too_many());
         }

@@ -1,4 +1,5 @@
-//! Describes spec files as JSON schemas. The keys come from the lists that the reader uses, so none can be missing.
+//! Describes spec files as JSON schemas. The schemas are built from the same lists of keys as the parser, so they
+//! cannot miss a key.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::task::REFUSED;
 
 /// The schemas of a spec, of a task and of their tables, by name. They refer to each other as components of an OpenAPI document.
 ///
-/// They give the keys and their types. Only reading a spec checks ranges and the keys that exclude each other.
+/// The schemas give only the keys and their types. They do not express ranges, or keys that exclude each other.
 pub fn json_schemas() -> BTreeMap<String, Value> {
     let mut all = SpecSchemas::default();
     all.table("Spec", MemberKind::Root.keys());
@@ -90,7 +91,7 @@ impl SpecSchemas {
             "update" => self.table("SpecUpdate", keys::UPDATE),
             "place" => self.table("SpecPlace", keys::PLACE),
             "mailbox" => self.table("SpecMailbox", keys::MAILBOX),
-            // This allows any value. A test asks for a better line above.
+            // A method that is not listed above gets a schema that allows any value. `every_key_has_a_type` then fails.
             _ => json!({}),
         }
     }

@@ -18,8 +18,8 @@ use crate::types::package::{ArchiveFormat, Package, PackageKind};
 use crate::types::spec::files::{ChildFile, MAX_CHILD_FILES, MAX_TREE_FILES};
 use crate::types::spec::{Pool, Work};
 
-/// The write permissions of group and others are dropped, because they depend on the umask of the user who applies the
-/// spec.
+/// The permission bits that an uploaded file keeps. Write access for group and others is dropped, because it depends on
+/// the umask of the user who applies the spec.
 const MODE_MASK: u32 = 0o755;
 const NO_PACKAGES: &str = "only `pando apply` can send that";
 
@@ -28,7 +28,7 @@ const NO_PACKAGES: &str = "only `pando apply` can send that";
 pub(super) struct FileSources {
     /// The folder in which relative paths begin. If it is `None`, nothing is read from the disk.
     pub folder: Option<PathBuf>,
-    /// Whether the caller can send packages.
+    /// Whether the program that reads the spec can upload packages, which hold large files, archives and images.
     pub may_pack: bool,
     pub contents: BTreeMap<Checksum, Bytes>,
     pub packages: Vec<LocalPackage>,
@@ -37,7 +37,8 @@ pub(super) struct FileSources {
     files: usize,
 }
 
-/// The single files and the package that one entry of `files` expands to.
+/// What one entry of the spec key `files` expands to: small files that are uploaded one by one, and an optional
+/// package, which is content that is uploaded in pieces.
 pub(super) struct ResolvedEntry {
     pub files: Vec<ChildFile>,
     pub package: Option<Package>,
@@ -50,12 +51,14 @@ impl From<Package> for ResolvedEntry {
 }
 
 impl FileSources {
-    /// Reads a file, or all below a folder. `to` is empty for the child's own folder. The child has `earlier` files already.
+    /// Reads the file or folder `from` for upload. `to` is its destination within the child's folder, and may be empty.
+    /// `earlier` is the number of files that the child already has, which counts toward its limit of files.
     pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
         if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
             let files = self.read_one_by_one(to, &entries, keys)?;
-            // The files are sent one by one, because a cluster with older rules takes no packages.
+            // Small files are uploaded one by one, which older clusters also support. Only the empty folders are left
+            // to be packed into an archive.
             entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
                 return Err(format!("the folder {from:?} has no files"));
@@ -90,14 +93,15 @@ impl FileSources {
         if from.is_dir() {
             return Err(format!("{from:?} is a folder, but an archive is expected here"));
         }
-        // This refuses pipes, and files above the limit.
+        // The scan only serves to refuse pipes, devices and files above 1 GiB.
         scan(from, &[], false)?;
         File::open(from).and_then(ArchiveFormat::of).map_err(|error| unreadable(from, &error))?;
         sha256.map_or(Ok(()), |expected| ensure_checksum(from, expected))?;
         self.pack(from, None)
     }
 
-    /// Several children may name the same files, which are read once.
+    /// Cuts local content into pieces for upload, and returns their checksums. If an earlier child named the same
+    /// content, its pieces are reused and the files are not read again.
     fn pack(&mut self, from: &Path, entries: Option<Vec<Entry>>) -> Result<Box<[Checksum]>, String> {
         let known = self.packages.iter().position(|known| known.path == from && known.entries == entries);
         if known.is_none() {
@@ -106,7 +110,7 @@ impl FileSources {
         Ok(self.packages[known.unwrap_or(self.packages.len() - 1)].pieces.iter().map(|(piece, _)| *piece).collect())
     }
 
-    /// Whether these entries can be sent as single files, within the limits for such files.
+    /// Whether these entries are few and small enough to be uploaded as single files, instead of as one archive.
     fn fit_one_by_one(&self, entries: &[Entry], earlier: usize) -> bool {
         let mut files = 0;
         let mut new_bytes = 0;
@@ -170,12 +174,14 @@ impl FileSources {
 }
 
 impl SpecSources {
-    /// Whether a package brings nothing but the empty folders of an entry whose files are sent one by one.
+    /// Whether any package holds only empty folders. Such a package is made if the files of a folder are uploaded one
+    /// by one, because single files cannot describe its empty subfolders.
     pub fn has_empty_folders(&self) -> bool {
         self.packages.iter().any(LocalPackage::has_only_folders)
     }
 
-    /// Drops the packages that hold only empty folders, for a cluster that does not support packages.
+    /// Removes the uploaded archives (packages) that hold only empty folders. An older cluster that does not support
+    /// packages can then accept the spec, unless it has other packages.
     pub fn leave_out_empty_folders(&mut self) {
         let dropped = Vec::from_iter(self.packages.extract_if(.., |package| package.has_only_folders()));
         let is_dropped = |package: &Package| {

@@ -1,4 +1,4 @@
-//! Reads a table by its list of keys, and explains the keys that are not in the list.
+//! Reads a table of a spec file, given the list of its allowed keys. Any other key gets an error with advice.
 
 use super::document::{Element, KeyValue, shortened};
 use super::foreign_keys::{advice_for, our_word_for};
@@ -50,7 +50,7 @@ impl SpecReader<'_> {
         Some((values, fields))
     }
 
-    /// Refuses a key of the member that stands in its table `name`.
+    /// Reports a key that belongs to the member itself, but was written inside its nested table `name`.
     pub fn misplaced(&mut self, entry: &KeyValue, name: &str, table: &Element) {
         let advice = match self.text.get(table.span.clone()).filter(|source| source.starts_with('[')) {
             Some(header) => format!("it stands below {}, so move it above that line", shortened(header)),

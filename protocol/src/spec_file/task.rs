@@ -1,4 +1,4 @@
-//! Makes the tree of a task from the keys of one process.
+//! Builds the spec for a task, which is a process that runs once. The task gets a tree with this one child.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::types::spec::Work;
 use crate::types::spec::on_demand::OnDemand;
 
 const CHILD: &str = "task";
-/// With these keys, a task would not be a single run of a single process.
+/// The spec keys that a task must not have. With them, it would not be a single run of a single process.
 pub(super) const REFUSED: [&str; 14] = [
     "id",
     "restart",
@@ -34,7 +34,8 @@ pub fn task_path(tree: &TreeName) -> Path {
     Path::root(tree).child(&CHILD.parse().unwrap_or_else(|_| unreachable!("a legal name")))
 }
 
-/// The tree that runs a process once. With a `folder`, the key `files` may name local files.
+/// Builds the spec of a tree that runs one process once. `keys` are the spec keys of that process. If `folder` is
+/// given, the key `files` may name local files relative to it.
 pub fn read_task(
     tree: &TreeName,
     keys: Map<String, Value>,
@@ -68,7 +69,7 @@ fn read(
     let mut sources =
         parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
             [] => error.to_string(),
-            // The user never saw this generated JSON, so its lines and columns would not help.
+            // Report the mistakes without lines and columns, which refer to generated JSON that the user never saw.
             mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
         })?;
     for child in &mut sources.bundle.spec.root.children {

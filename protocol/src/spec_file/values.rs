@@ -23,10 +23,10 @@ pub(super) struct SpecReader<'t> {
     pub places: Places,
     pub policies: TreePolicies,
     pub sources: FileSources,
-    /// The start offsets of the texts into which a variable was substituted. Such a text may stand for a number or a
-    /// boolean.
+    /// The start offsets of the strings into which a variable was substituted. Such a string, as in
+    /// `count = "${var.workers}"`, is also accepted as a number or a boolean.
     pub filled: BTreeSet<usize>,
-    /// The name of the tree in the file, if the caller has chosen another one.
+    /// The tree's name as written in the file. It is set only if `ReadOptions::name` replaces that name.
     pub written_name: Option<TreeName>,
 }
 
@@ -88,7 +88,7 @@ impl<'t> SpecReader<'t> {
         self.text(element, expected).map(String::from)
     }
 
-    /// A text, or a number or a boolean as it is written.
+    /// Reads a string. A number or a boolean is accepted too, and is returned as its source text.
     pub fn plain_value(&mut self, element: &Element, expected: &str) -> Option<String> {
         match element.value {
             ElementValue::Integer(_) | ElementValue::Decimal | ElementValue::Boolean(_) => {
@@ -111,7 +111,8 @@ impl<'t> SpecReader<'t> {
         if let ElementValue::Integer(value) = element.value { Some(value) } else { self.variable(element) }
     }
 
-    /// The value of a text that came from a variable, as another type.
+    /// Parses a string such as `"${var.workers}"` as a number or boolean, after substitution. Returns `None` for a
+    /// string that had no variable.
     fn variable<T: std::str::FromStr>(&self, element: &Element) -> Option<T> {
         let ElementValue::Text(text) = &element.value else { return None };
         self.filled.contains(&element.span.start).then(|| text.trim().to_ascii_lowercase().parse().ok())?
@@ -131,7 +132,7 @@ impl<'t> SpecReader<'t> {
         value
     }
 
-    /// `example` is a duration that would be usual here.
+    /// Reads a duration. If the value is not a string, the error message suggests `example`.
     pub fn duration(&mut self, element: &Element, example: &str) -> Option<Duration> {
         let text = self.text(element, &format!("a text such as {example:?}"))?;
         match duration::parse(text) {

@@ -1,7 +1,8 @@
 //! The key `variables`, and the references `${var.NAME}` to them.
 //!
-//! A value is put into a text that has been parsed already, and is not searched again. So it can never change the
-//! structure of the spec. A spec without the key keeps all its texts as they are.
+//! Variables are substituted into strings after the file is parsed, and the result is not searched for references
+//! again. A value can therefore never change the structure of the spec. If a spec has no key `variables`, nothing is
+//! substituted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use crate::types::spelling::nearest;
 
 const OPENING: &str = "${var.";
 
-/// Replaces all references in a document. Returns where the texts with a reference begin in the file.
+/// Replaces each `${var.NAME}` in the document with its value. Returns the file offsets of the strings that had such a
+/// reference.
 pub(super) fn substitute(
     text: &str,
     document: &mut Element,
@@ -128,7 +130,7 @@ impl Filler {
     fn unknown(&mut self, span: &TextSpan, name: &str, subject: &str) {
         let what =
             format!("{subject} the variable {:?}, but the spec does not declare it under variables", shortened(name));
-        // A spec with thousands of mistakes is refused quickly.
+        // Searching for a similar name is slow. Compare at most 200 names, and only for the first 20 mistakes.
         let known = self.values.keys().map(String::as_str).take(if self.findings.len() < 20 { 200 } else { 0 });
         self.findings.push(RawMistake { nearest: nearest(name, known), ..RawMistake::new(span.clone(), what) });
     }

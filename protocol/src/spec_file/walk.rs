@@ -57,8 +57,8 @@ pub(super) fn tree(
     let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
-    // The delays may be too long for the default budget ever to be exhausted. That budget then becomes unlimited, and
-    // only an explicit one is refused.
+    // With long backoff delays, a child can never restart often enough to exhaust its budget, and validation reports
+    // that. This is an error only if the file sets `intensity`. A default budget is made unlimited instead.
     let is_of_default = |one: &mut SpecMistake| one.key == "intensity" && !reader.places.is_written(&one.at, &one.key);
     for SpecMistake { at, .. } in mistakes.extract_if(.., is_of_default) {
         lift_budget(&mut spec.root, &Path::root(&spec.name), &at);
@@ -134,7 +134,8 @@ impl SpecReader<'_> {
         ChildSpec { id, restart, backoff, significant, work }
     }
 
-    /// Also returns `None` if a sibling has the same id, so that the mistakes of the two children stay apart.
+    /// Reads the `id` of a child. Records a mistake and returns `None` if the id is missing, invalid, or already used
+    /// by a sibling in `names`.
     fn child_id(
         &mut self,
         fields: TableEntries<'_>,
@@ -225,8 +226,8 @@ fn process_or_pool(MemberKeys { process, count, intensity, .. }: MemberKeys) -> 
     }
 }
 
-/// A valid name for a member whose own name could not be read. It lets the reader continue, and the tree is refused
-/// anyway.
+/// A valid stand-in name for a member whose own name could not be read. It lets the parser go on to find further
+/// mistakes. The spec is refused anyway.
 fn placeholder<T: std::str::FromStr<Err = crate::types::ids::BadName>>(index: usize) -> T {
     let name = format!("unnamed-{index}");
     name.parse().unwrap_or_else(|error| unreachable!("{error}"))

@@ -1,4 +1,5 @@
-//! Writes a spec as a file that reads as the same spec, and compares the values of two specs.
+//! Writes a spec as TOML or JSON that parses back to the same spec. Also lists the values that differ between two
+//! specs.
 
 mod members;
 
@@ -60,7 +61,8 @@ pub fn to_json(spec: &TreeSpec) -> Value {
     root
 }
 
-/// The values that differ, for each member that both specs have. Two hidden values count as equal.
+/// Lists the keys whose values differ, for each member that both specs have. If a secret is hidden in both specs, it
+/// counts as unchanged.
 pub fn changed_values(old: &TreeSpec, new: &TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
     let mut before: BTreeMap<Path, Keys> = keys_of_all(old).into_iter().collect();
     let mut changed = BTreeMap::new();
@@ -74,7 +76,8 @@ pub fn changed_values(old: &TreeSpec, new: &TreeSpec) -> BTreeMap<Path, Vec<Chan
     changed
 }
 
-/// Splits tables and the list of files, so that a change names only what differs.
+/// Flattens the keys of a member into dotted keys such as `env.HOME` or `files.app.py`, each with its value as text. A
+/// comparison can then name the one nested value that differs.
 fn single_values(keys: Keys) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for (key, value) in keys {
@@ -125,7 +128,7 @@ fn inline(value: &Value) -> String {
     }
 }
 
-/// Characters that a terminal would act on, or not show, are escaped.
+/// Writes a text as a TOML string. Control characters and invisible characters are escaped, so it is safe to print.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {

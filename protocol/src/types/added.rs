@@ -1,7 +1,8 @@
-//! Every field, spec key and command that was added, and the version of the rules that introduced it.
+//! Lists the fields, spec keys and commands that later releases added, each with the version of the rules that
+//! introduced it. The rules are Pando's replicated state machine.
 //!
-//! The table of added fields is part of the codec, and its file, `types/codec/table.rs`, explains how to add a field.
-//! This module exports that table, and adds the functions that find the feature of a whole request.
+//! This module re-exports the table in `types/codec/table.rs`, which explains how to add a field. It also has the
+//! functions that find out which version a whole request needs.
 
 mod kinds;
 

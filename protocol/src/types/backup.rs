@@ -11,7 +11,7 @@ use crate::types::mail::Payload;
 pub enum BackupRecord {
     /// The first record.
     Summary(BackupSummary),
-    /// A piece of the state that fits into one log entry. Only the rules can read it.
+    /// A piece of the encoded cluster state, small enough for one Raft log entry. Only the state machine decodes it.
     State(Payload),
     /// The content of a file that a spec names.
     File(Bytes),
@@ -29,7 +29,7 @@ pub struct BackupSummary {
     pub saved_at: u64,
     /// The build of the voter that saved the backup.
     pub build: String,
-    /// The version of the rules that the cluster used.
+    /// The version of the replicated state machine (the rules) that the cluster used.
     pub rules: u32,
     /// The number of trees.
     pub trees: u64,
@@ -43,14 +43,14 @@ pub struct BackupSummary {
     pub dead_letters: u64,
     /// The number of files that were sent with specs.
     pub files: u64,
-    /// The size of the state, as it counts against the memory of a voter.
+    /// The size of the cluster state in bytes, as counted against a voter's memory limit.
     pub state_bytes: u64,
 }
 
 /// One step of a restore. Only the last step changes what the cluster runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreStep {
-    /// The beginning of the backup's checksum. It keeps the pieces of two backups apart.
+    /// The first bytes of the backup's checksum. They keep a restore from mixing data of two different backups.
     pub backup: u64,
     /// The action of this step.
     pub action: RestoreAction,
@@ -72,11 +72,11 @@ pub enum RestoreAction {
     Finish {
         /// The number of pieces.
         pieces: u64,
-        /// The age of the backup. The older it is, the more incarnation and message numbers its cluster may have used
-        /// since.
+        /// The age of the backup. The original cluster may have used further incarnation and message numbers since
+        /// then. The restore skips numbers in proportion to this age, so that none is used twice.
         age_seconds: u32,
     },
-    /// Takes a step that restores only this tree. The cluster need not be empty.
+    /// One step of a restore of only this tree. Unlike a full restore, it does not need an empty cluster.
     Tree(TreeName, TreeStep),
 }
 
@@ -85,12 +85,12 @@ pub enum RestoreAction {
 pub enum TreeStep {
     /// Checks that the cluster can take the tree.
     Begin {
-        /// The version of the rules in the backup.
+        /// The version of the state machine with which the backup was saved.
         rules: u32,
         /// The age of the backup.
         age_seconds: u32,
     },
-    /// Stores the parts of the next piece that belong to the tree.
+    /// Takes the next piece of the backed-up cluster state, and stores only the data that belongs to this tree.
     Add {
         /// The number of pieces before this one.
         after: u64,

@@ -15,7 +15,7 @@ pub const MAX_STDERR: usize = 4 << 10;
 /// The most lines of standard error that are stored for one exit.
 pub const MAX_STDERR_LINES: usize = 20;
 
-/// How an incarnation ended, as its runner saw it.
+/// How an incarnation ended, as its node observed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     /// The way in which the run ended.
@@ -26,29 +26,30 @@ pub struct Exit {
     pub healthy: Option<Duration>,
     /// Whether the kernel killed the process for lack of memory.
     pub out_of_memory: OutOfMemory,
-    /// The last lines of standard error, limited by [`MAX_STDERR_LINES`] and [`MAX_STDERR`]. `None` means that they
-    /// equal those of the previous exit on that node, and were not sent again.
+    /// The last lines of standard error, limited by [`MAX_STDERR_LINES`] and [`MAX_STDERR`]. `None` means that the
+    /// lines equal those of the previous exit on that node, so the node did not send them again.
     pub stderr: Option<String>,
     /// How many other processes were killed after the main process had ended.
     #[serde(default, with = "added::LeftBehind")]
     pub left_behind: u32,
-    /// The result of the readiness probe if the run was not ready in time, such as
+    /// The result of the readiness check, if the run did not become ready in time. An example is
     /// `failed with exit code 3: no schema`.
     #[serde(default, with = "added::ProbeFailure")]
     pub probe_failure: Option<String>,
-    /// The reason why the node last refused a line of this worker.
+    /// Why the node last refused a line of the worker protocol that this worker wrote.
     #[serde(default, with = "added::RefusedLine")]
     pub refused_line: Option<String>,
     /// The resource limit that the run reached.
     #[serde(default, with = "added::ExitLimit")]
     pub limit: Option<ReachedLimit>,
-    /// The deliveries that a worker had received but not started, although it had the capacity to start one.
+    /// The delivery numbers of the messages that the worker had received but not started, although it had capacity to
+    /// start one. It may have crashed while it read one of them.
     #[serde(default, with = "added::Unstarted")]
     pub unstarted: Vec<u64>,
 }
 
 impl Exit {
-    /// The exit of a run that was never ready, without further evidence.
+    /// Creates the exit of a run that never became ready. Standard error and all other details are empty.
     pub fn new(how: ExitHow, ran: Duration) -> Self {
         Self {
             how,
@@ -83,15 +84,15 @@ pub enum ExitHow {
     Signal(Signal),
     /// The process could not be started, for example because its program, its folder or a permission was missing.
     StartFailed(String),
-    /// The process was not ready within this time, and the runner killed it.
+    /// The process was not ready within this time, and its node killed it.
     Unready(Duration),
     /// The reaper of the run was killed, and the guard killed the remaining processes.
     ReaperLost,
-    /// A worker worked on a message without progress for this long, and the runner killed it.
+    /// A worker worked on a message without progress for this long, and its node killed it.
     Hung(Duration),
-    /// A worker held messages and started none for this long, and the runner killed it.
+    /// A worker held messages and started none for this long, and its node killed it.
     Idle(Duration),
-    /// A worker violated the worker protocol, and the runner killed it. The text describes the violation.
+    /// A worker violated the worker protocol, and its node killed it. The text describes the violation.
     Misbehaved(String),
 }
 
@@ -100,14 +101,15 @@ pub enum ExitHow {
 pub enum OutOfMemory {
     /// The kernel did not kill the process, or the node cannot tell.
     No,
-    /// The kernel killed some process at about that time. Only nodes of the first release report this.
+    /// The kernel killed some process for lack of memory at about the time of this exit, so probably this one. Only
+    /// nodes of Pando's first release report this.
     Likely,
     /// The kernel's log or the cgroup of the run confirms the kill.
     Yes,
 }
 
-/// The class of a cause, which decides whether a restart budget is charged. See `docs/design.md#endings-and-budgets`.
-/// Variants are only appended.
+/// The broad reason why a member ended. It decides whether the restart counts against a restart budget. See
+/// `docs/design.md#endings-and-budgets`. New variants must go at the end, because the encoding uses their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
@@ -128,7 +130,7 @@ pub enum CauseClass {
     NodeLost,
     /// A supervisor exhausted its restart budget.
     Escalated,
-    /// A supervisor ended because its significant children had ended.
+    /// A supervisor shut itself down under `auto_shutdown`, because children marked as `significant` had ended.
     AutoShutdown,
 }
 
@@ -166,7 +168,7 @@ pub enum ExitKind {
     Signal,
     /// The kernel killed the process for lack of memory.
     OutOfMemory,
-    /// A worker ended while it handled messages, and these were blamed.
+    /// A worker ended while it handled messages, and Pando blamed those messages instead of the worker.
     Message,
     /// The process was not ready in time.
     NotReady,
@@ -187,7 +189,7 @@ pub enum ExitKind {
 }
 
 impl ExitKind {
-    /// The kind of a reported exit whose cause has this class.
+    /// Classifies an exit. `class` is its broad class, and `blames_message` says whether Pando blamed a message for it.
     pub fn of(exit: &Exit, class: CauseClass, blames_message: bool) -> Self {
         match exit.how {
             _ if class == CauseClass::Stopped => Self::Stopped,
@@ -247,9 +249,10 @@ pub struct Cause {
     pub stderr: String,
 }
 
-/// A cause together with the causes that led to it. The outermost level comes first, and the crashed process last.
+/// A cause together with the causes that led to it. For example, a supervisor escalated because its child crashed. The
+/// outermost level comes first, and the crashed process last.
 ///
-/// This is a list instead of nested boxes, so that untrusted bytes cannot overflow the stack.
+/// This is a flat list, because decoding a deeply nested value from untrusted bytes could overflow the stack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct CauseChain {

@@ -4,9 +4,10 @@
 //!   frame = length (u32, little endian) | body          body = version byte | bincode(value) | appendix, in version 2
 //! ```
 //!
-//! Untrusted bytes cannot cause a panic, and cannot allocate more than [`MEMORY_FACTOR`] times the size limit that the
-//! caller names. Leftover bytes are an error. The format is positional, so enum variants are only appended, and a new
-//! field is declared in [`crate::added`]. A body has version 2 only if such a field differs from its default.
+//! Decoding untrusted bytes cannot panic, and cannot allocate more than [`MEMORY_FACTOR`] times the size limit of the
+//! body. Leftover bytes are an error. The encoding has no names and relies on order, so a new enum variant must go at
+//! the end. A new field must be declared in [`crate::added`], and is stored in the appendix. A body has version 2 only
+//! if such a field differs from its default.
 
 use std::fmt::Display;
 
@@ -22,25 +23,27 @@ mod reader;
 pub(crate) mod table;
 mod writer;
 
-/// The version byte of a body without added fields. Every release reads it.
+/// The version byte of an encoded value that sets no field from [`crate::added`]. Every release can read it.
 pub const VERSION: u8 = 1;
-/// The version byte of a body with added fields.
+/// The version byte of an encoded value that sets a field from [`crate::added`], and therefore has an appendix.
 pub const EXTENDED_VERSION: u8 = 2;
 /// The size of the length prefix of a frame, in bytes.
 pub const LENGTH_BYTES: usize = 4;
 /// The most bytes in the body of a frame between processes. A spec of 1 MiB fits with a wide margin.
 pub const FRAME_LIMIT: usize = 4 << 20;
-/// The most bytes in an answer that is sent in parts. The rows of 100,000 members with the longest paths fit.
+/// The most bytes in an answer that is split over several frames. A listing of 100,000 members fits, even with the
+/// longest paths.
 pub const ANSWER_LIMIT: usize = 256 << 20;
-/// The most bytes in one log entry on disk. The proposer keeps its batches well below this.
+/// The most bytes in one Raft log entry on disk. The leader keeps each batch of commands well below this.
 pub const ENTRY_LIMIT: usize = 16 << 20;
-/// The most bytes in one section of a snapshot file. A section aims for 1 MiB, and may exceed that by one value.
+/// The most bytes in one section of a snapshot file. A section normally ends at about 1 MiB, but its last value may
+/// make it larger.
 pub const SECTION_LIMIT: usize = 8 << 20;
 /// The initial capacity of an output buffer. Most commands and answers fit without a reallocation.
 const USUAL: usize = 256;
-/// A decoded value may take this many times its size limit in memory. A limit is needed because one byte can stand for
-/// a whole element of a vector. A value that takes more is refused while it is read. Real values that fill a frame take
-/// up to about eight times its size.
+/// A decoded value may use this many times the size limit of its encoding as memory. Decoding fails as soon as it would
+/// use more. Without this bound, small input could exhaust memory, because one byte can encode a large element of a
+/// vector. Real values need a factor of up to about eight.
 pub const MEMORY_FACTOR: usize = 16;
 
 /// Why bytes could not be read, or a value could not be written.
@@ -64,10 +67,11 @@ pub enum CodecError {
     /// Bytes were left over after the value.
     #[error("{0} bytes left over after the value")]
     Trailing(usize),
-    /// The bytes ask for something that this build does not know.
+    /// The bytes contain a field with this number. It is newer than this build, and is marked as one that must not be
+    /// ignored.
     #[error("this build of pando is too old for feature {0}: upgrade it")]
     UnknownField(u32),
-    /// The value asks for something that its reader does not know.
+    /// The value cannot be encoded for an older receiver, because it uses this feature, which that receiver lacks.
     #[error("{} needs version {} of the rules, which the other side does not know: upgrade it", .0.name, .0.since)]
     TooNew(Feature),
 }
@@ -91,8 +95,8 @@ pub fn encode_behind<const LIMIT: usize>(bytes: &mut Vec<u8>, value: &impl Seria
     encode_under::<LIMIT>(u32::MAX, bytes, value)
 }
 
-/// Works like [`encode_behind`] for readers that know only this version of the rules. Newer details are left out, and a
-/// newer demand fails with [`CodecError::TooNew`].
+/// Works like [`encode_behind`], for a receiver that knows the state machine only up to version `rules`. Newer fields
+/// are left out if they are only informational. Any other newer field that is set causes [`CodecError::TooNew`].
 pub fn encode_under<const LIMIT: usize>(
     rules: u32,
     bytes: &mut Vec<u8>,
@@ -112,13 +116,14 @@ pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
     writer::length(value).map_err(CodecError::malformed)
 }
 
-/// The newest added field in `value` that must not be left out.
+/// The newest feature that a receiver must support to accept the fields that `value` sets. Fields that are only
+/// informational do not count.
 pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
     writer::newest_demand(value).ok()?
 }
 
-/// The same body without its added fields, for a reader of version 1. Fails with [`CodecError::TooNew`] if one of them
-/// is a demand.
+/// Converts an encoded value for an old receiver, by removing the fields that were added after version 1 of the
+/// encoding. Fails with [`CodecError::TooNew`] if one of these fields must not be ignored.
 pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
     let (value, appendix) = Appendix::split(body)?;
     match appendix.unread().find(|field| field.kind == FieldKind::Demand) {
@@ -146,8 +151,8 @@ pub fn frame(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     frame_behind(value, &[])
 }
 
-/// Encodes a frame whose body consists of `value` and the already encoded bytes `rest`. If `rest` is not empty, `value`
-/// must not have added fields.
+/// Encodes a frame whose body is `value`, followed by the already encoded bytes `rest`. If `rest` is not empty, `value`
+/// must set no field from [`crate::added`], because such fields have to be at the end of the body.
 pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut frame = Vec::with_capacity(USUAL + rest.len());
     append_frame(&mut frame, value, rest)?;
@@ -175,8 +180,9 @@ pub fn frame_length(bytes: [u8; LENGTH_BYTES]) -> Result<usize, CodecError> {
     if length > FRAME_LIMIT { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { Ok(length) }
 }
 
-/// The configuration of bincode, without its own limit. That limit counts small numbers by their size in memory, and
-/// would refuse valid bodies. Instead, this module checks the length of a body, and `reader` checks its memory.
+/// The configuration of bincode, with its size limit turned off. That limit counts a one-byte number as its full size
+/// in memory, so it would refuse valid input. Instead, `decode` checks the length of the input, and the module `reader`
+/// limits the memory.
 fn config() -> impl bincode::config::Config {
     bincode::config::standard()
 }
@@ -218,7 +224,7 @@ mod tests {
 
     #[test]
     fn elements_that_grow_in_memory_are_refused_beyond_the_factor() {
-        // An empty text is one byte, and 24 in memory.
+        // An empty string takes one byte when encoded, but 24 bytes in memory.
         let texts = |count| encode::<1024>(&vec![String::new(); count]).unwrap();
         assert_eq!(decode::<Vec<String>, 1024>(&texts(100)).unwrap().len(), 100);
         let error = decode::<Vec<String>, 1024>(&texts(1_000)).unwrap_err().to_string();
@@ -231,7 +237,7 @@ mod tests {
 
     #[test]
     fn small_numbers_may_fill_a_body() {
-        // Counted by their size in memory, these would be eight times the limit.
+        // These 961 numbers take one byte each, and fit into 1024 bytes. Bincode's own limit would count eight each.
         let body = encode::<1024>(&[1u64; 31].map(|n| [n; 31])).unwrap();
         assert_eq!(decode::<[[u64; 31]; 31], 1024>(&body).unwrap()[30][30], 1);
     }

@@ -1,4 +1,4 @@
-//! The fields of a cron expression, for messages that name the field.
+//! The names and ranges of the fields of a cron expression, for use in errors and warnings.
 
 /// One field, with its lowest and its highest value.
 pub(crate) struct CronField {
@@ -17,14 +17,15 @@ static FIELDS: [CronField; 6] = [
     CronField { name: "weekday", low: 0, high: 6 },
 ];
 
-/// The texts of an expression with their fields. It is `None` if their number is wrong.
+/// Splits a cron expression, and pairs each word with its field, such as the minute. Returns `None` unless there are
+/// five or six words.
 pub(crate) fn fields(expression: &str) -> Option<Vec<(&str, &'static CronField)>> {
     let texts: Vec<&str> = expression.split_whitespace().collect();
     let skipped = FIELDS.len().checked_sub(texts.len()).filter(|skipped| *skipped <= 1)?;
     Some(texts.into_iter().zip(&FIELDS[skipped..]).collect())
 }
 
-/// The warning for a step that is longer than its field, such as `*/90` for the minute.
+/// Returns a warning if a step in a cron expression exceeds the range of its field, such as `*/90` for the minute.
 pub(crate) fn long_step(expression: &str) -> Option<String> {
     fields(expression)?.into_iter().find_map(|(text, CronField { name, low, high })| {
         let mut steps = text.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());

@@ -11,14 +11,16 @@ use crate::types::mail::Leftover;
 use crate::types::spec::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 use crate::types::view::settled::Settled;
 
-/// Stands for a value that only admins may see. No valid spec has it, because it contains a NUL character.
+/// The placeholder that replaces a secret in a spec that is shown to a user who is not an admin. It is a NUL character,
+/// so it cannot be confused with a value of a valid spec.
 pub const HIDDEN: &str = "\0";
 
 /// A request about planned work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PlannedChange {
-    /// Moves children when their turn comes. A child that no longer runs on `from` is left out.
+    /// Moves children to other nodes. The workers of a pool take turns, so that the pool keeps serving. A move is
+    /// skipped if its child no longer runs on the node `from`.
     Move(Vec<Move>),
     /// Reports that a node has fetched the files of runs that are about to move there, or why it could not.
     FilesFetched {
@@ -35,7 +37,7 @@ pub enum PlannedChange {
         tree: TreeName,
         /// The number of the spec; `None` for the previous one.
         to: Option<u64>,
-        /// What becomes of the messages of mailboxes that this spec does not have.
+        /// What happens to the messages of current mailboxes that the older spec does not have.
         leftover: Leftover,
     },
 }
@@ -73,16 +75,18 @@ pub struct Deployment {
     pub fingerprint: u64,
     /// A sentence about a child that has ended abnormally and is not restarted, or about a stopped tree or job.
     pub failure: Option<String>,
-    /// How often the children that `update` covers have crashed.
+    /// The number of crashes of the children that have a rolling update policy (the spec key `update`).
     pub crashes: u64,
-    /// The children that still wait for their turn to restart or move.
+    /// The number of children that still wait to be restarted or moved, because only a few may stop at a time.
     pub turns_left: u64,
-    /// The time that the spec grants its children to get ready, beyond the defaults.
+    /// The extra time that a client should wait for this deployment. It covers long `ready.within` values, job timeouts
+    /// and `update.healthy_for` in the spec.
     pub allowance: Duration,
 }
 
 impl Deployment {
-    /// A deployment for an older cluster, which reports only whether the children are ready.
+    /// Creates the progress report from only the readiness of the children, which is all that an older cluster reports.
+    /// The other fields are zero or empty.
     pub fn new(settled: Settled) -> Self {
         let allowance = Duration::ZERO;
         Self { settled, spec: 0, fingerprint: 0, failure: None, crashes: 0, turns_left: 0, allowance }
@@ -133,7 +137,8 @@ impl TreeSpec {
     }
 }
 
-/// Returns `None` for a template too, because its `count` is a limit and not a size.
+/// Returns the pool if `work` is one of fixed size. A template for on-demand children gives `None`, because its `count`
+/// is a maximum and not a size.
 fn pool_of(work: &mut Work) -> Option<&mut Pool> {
     if let Work::Pool(pool) = work { Some(pool).filter(|pool| pool.process.parameters().is_none()) } else { None }
 }

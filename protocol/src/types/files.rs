@@ -15,10 +15,11 @@ use crate::types::spec::{Label, ProcessSpec};
 
 /// The largest file that a client can send. It fits into one frame.
 pub const MAX_SENT_FILE: usize = 2 << 20;
-/// The most bytes in the small files of one spec, which the client holds in memory. Further files become packages.
+/// The most bytes in all files of one spec that are uploaded one by one, which the client holds in memory. Further
+/// files are packed into archives and uploaded in pieces.
 pub const MAX_SENT_BYTES: usize = 32 << 20;
 
-/// A client's request about files. Each may be repeated.
+/// A client's request about the files of a spec. Each request is safe to retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileCall {
     /// Asks which of these files have to be sent: [`FileReply::Missing`].
@@ -27,11 +28,13 @@ pub enum FileCall {
     Store(Bytes),
     /// Reads a stored file: [`FileReply::Content`].
     Fetch(Checksum),
-    /// Has the nodes that run a child download a file of its next spec: [`FileReply::Downloading`].
+    /// Asks the nodes that run a child to download a file before the child's new spec is applied. The answer is
+    /// [`FileReply::Downloading`].
     Download {
         /// The child or pool.
         child: Path,
-        /// The labels that the next spec requires. If the child runs on no such node, one such node tries the download.
+        /// The node labels that the new spec requires. If none of the child's current nodes has them, one node that has
+        /// them tries the download.
         require: BTreeSet<Label>,
         /// The file to download.
         file: ChildFile,
@@ -54,12 +57,13 @@ pub enum FileReply {
     Stored(Checksum),
     /// The content of the file.
     Content(Bytes),
-    /// These nodes have not finished yet. The client asks again until none is left.
+    /// These nodes are still downloading. The client repeats its request until the list is empty.
     Downloading(Vec<NodeName>),
 }
 
 impl FileCall {
-    /// The calls that let the nodes try the files of a child before its spec is applied, each with a name for messages.
+    /// Builds the requests that make nodes download a child's files before its spec is applied, so that a failure shows
+    /// early. Each request comes with a description for the user, such as the file name.
     pub fn ahead_of(child: &Path, process: &ProcessSpec) -> Vec<(String, Self)> {
         if process.must_be_prepared() {
             let call = Self::Prepare { child: child.clone(), spec: Arc::new(process.clone()) };

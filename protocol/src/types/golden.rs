@@ -7,7 +7,8 @@
 //!   lines ───survey──► shapes  must cover every variant, option and container, so a new variant needs a sample
 //! ```
 //!
-//! The folder is named after [`VERSION`]. It also holds the samples that set added fields.
+//! The files are in a folder named after [`VERSION`], such as `v1`. Samples that set newer fields are encoded as
+//! version 2, but are stored in that folder too.
 
 mod survey;
 
@@ -74,7 +75,7 @@ impl Golden {
         let written: Vec<_> = written.collect();
         for (number, body) in self.bytes(name, &written).iter().enumerate() {
             let read = codec::decode::<T, ENTRY_LIMIT>(body).map_err(|error| error.to_string());
-            // The survey knows the positional part of the format.
+            // The second decoder, which records coverage, can read only version 1 of the encoding. Skip other bodies.
             let is_positional = body[0] == VERSION;
             let surveyed = is_positional.then(|| self.survey.read::<T>(name, &body[1..])).transpose();
             let fault = match (read, surveyed) {
@@ -90,8 +91,8 @@ impl Golden {
         }
     }
 
-    /// Compares bytes of any format, each with a description. Returns the bytes in the file, so that the caller can
-    /// decode them.
+    /// Compares encoded samples of any format, each with a description, with the golden file `name`. Returns the
+    /// samples that the file holds, so that the test can check that they still decode.
     pub fn bytes(&mut self, name: &str, written: &[(String, Vec<u8>)]) -> Vec<Vec<u8>> {
         self.names.insert(format!("{name}.hex"));
         let path = self.folder().join(format!("{name}.hex"));
@@ -249,7 +250,7 @@ mod tests {
         assert!(matches!(&new[..], [fault] if fault.contains("not in its golden file: 010001 of One(1)")), "{new:?}");
         assert_eq!(compare(root.path(), Mode::Append, &more), [""; 0]);
         assert_eq!(compare(root.path(), Mode::Compare, &more), [""; 0]);
-        // The same bytes of another type are read as something else.
+        // Simulate a changed type: one golden line has the same bytes as this tuple, but the others no longer decode.
         let other = compare(root.path(), Mode::Compare, &[(0u32, 70_000u32)]);
         assert!(other.iter().any(|fault| fault.contains("cannot be read any more")), "{other:?}");
     }

@@ -68,14 +68,15 @@ pub(crate) fn parse_nanos(text: &str) -> Option<u128> {
     }
 }
 
-/// The result saturates, so that the caller can say that the time is too long.
+/// Converts a decimal number with a unit, such as `1.5` and `s`, to nanoseconds. A huge number saturates instead of
+/// giving `None`, so that it can be reported as too long and not as malformed.
 fn nanos_of(number: &str, unit: &str) -> Option<u128> {
     let per_unit = u128::from(millis_of_unit(unit)?) * 1_000_000;
     let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
     if matches!(number, "" | ".") || !whole.bytes().chain(decimals.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    // Further decimals are less than a nanosecond of the largest unit.
+    // Use only 15 decimal places. Later ones are worth less than a nanosecond, even if the unit is days.
     let fraction = format!("{decimals:0<15.15}").parse::<u128>().ok()? * per_unit / 10_u128.pow(15);
     let whole = format!("0{whole}").parse().unwrap_or(u128::MAX);
     Some(whole.saturating_mul(per_unit).saturating_add(fraction))

@@ -40,12 +40,12 @@ fn check_name(text: &str) -> Result<(), BadName> {
 /// Orders two names or paths exactly as `str` does.
 #[inline]
 pub fn compare_texts(one: &str, other: &str) -> Ordering {
-    // Without optimization, the library's comparison is the faster one.
+    // In a debug build, the standard library's comparison is faster than our unoptimized loop.
     if cfg!(debug_assertions) { one.cmp(other) } else { compare_by_words(one, other) }
 }
 
-/// The rules spend most of their time searching maps by path. For such short texts, a call of `memcmp` costs more than
-/// the comparison itself.
+/// Compares two strings, eight bytes at a time. For strings as short as paths, this is faster than a call of `memcmp`.
+/// That matters because the state machine spends most of its time looking up paths in maps.
 #[inline(always)]
 fn compare_by_words(one: &str, other: &str) -> Ordering {
     let mut one = one.as_bytes();
@@ -68,7 +68,8 @@ fn compare_by_words(one: &str, other: &str) -> Ordering {
     one.len().cmp(&other.len())
 }
 
-/// Orders and writes a name as its text, and reads it with one allocation.
+/// Implements ordering and serde for a name or path type, so that it behaves like its string. Deserializing it
+/// allocates only once.
 macro_rules! written_as_text {
     ($type:ident) => {
         impl Ord for $type {
@@ -232,8 +233,8 @@ impl FromStr for Path {
         if depth > MAX_DEPTH {
             return Err(BadName::TooDeep(text.chars().take(80).collect(), depth));
         }
-        // Voters parse a path for each command, so the quick check works on bytes. The slower one only finds the wrong
-        // name.
+        // Voters parse a path for each command, so first check the names quickly as bytes. Only if that fails, check
+        // them again as strings, to name the invalid one in the error.
         if !names.as_bytes().split(|byte| *byte == b'/').all(is_name) {
             names.split('/').try_for_each(check_name)?;
         }
@@ -283,8 +284,8 @@ impl FromStr for ClusterId {
     }
 }
 
-/// Identifies the sender of writes, so that a retry applies once. Each client process draws a random id, and the
-/// cluster remembers it for ten minutes.
+/// Identifies the client that sends a write, so that the cluster can recognize a retry and apply the write only once.
+/// Each client process picks a random id, and the cluster remembers it for ten minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId(pub u128);
 

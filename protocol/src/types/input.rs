@@ -60,8 +60,8 @@ pub fn signal(text: &str) -> Result<Signal, String> {
     })
 }
 
-/// Reads the path of a folder on this machine that may have to be created. A [misleading](misleading_path) path is
-/// refused, unless a folder has that literal name.
+/// Parses the path of a local folder that need not exist yet. A [misleading](misleading_path) path, such as an
+/// unexpanded `~/data`, is refused unless it exists under that literal name.
 pub fn folder(text: OsString) -> Result<PathBuf, String> {
     let path = PathBuf::from(&text);
     let text = text.to_string_lossy();
@@ -72,14 +72,14 @@ pub fn folder(text: OsString) -> Result<PathBuf, String> {
     }
 }
 
-/// Says why a path will not lead where its author expects, if it was written for a shell, another tool or Windows.
+/// Returns an explanation if a path uses syntax that Pando does not interpret, such as `~`, `$HOME` or `C:\`.
 pub fn misleading_path(path: &str) -> Option<&'static str> {
     PathMistake::of(path).map(|mistake| mistake.message)
 }
 
 /// Why a path is [misleading](misleading_path).
 pub(crate) struct PathMistake {
-    /// The problem alone, for callers that give their own advice.
+    /// The description of the problem without any advice, for error messages that add their own.
     #[cfg_attr(not(feature = "spec-files"), expect(dead_code, reason = "only the reader of spec files needs it"))]
     pub problem: &'static str,
     /// The problem, followed by the usual advice.
@@ -113,7 +113,8 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
-/// Whether a file begins like UTF-16 or UTF-32 text: with such a byte order mark, or with zeros between its letters.
+/// Whether a file looks like UTF-16 or UTF-32 text. It does if it begins with the byte order mark of these encodings,
+/// or has zero bytes between its first letters.
 pub fn is_wide_text(start: &[u8]) -> bool {
     matches!(
         start,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::ids::Path;
 pub use crate::types::spec::job::{JobSpec, MAX_RETRIES};
 
-/// The variable that tells a run for which time of its schedule it was started.
+/// The environment variable that tells a run of a cron job for which scheduled time it was started.
 pub const SCHEDULED_FOR_VARIABLE: &str = "PANDO_SCHEDULED_FOR";
 
 /// What an operator asks of a job.
@@ -16,7 +16,7 @@ pub enum JobAction {
     Run,
     /// Skips the times of the schedule until the job is resumed. A run that has begun continues.
     Pause,
-    /// Ends a pause. The times that have passed are not made up.
+    /// Resumes a paused schedule. Runs that were skipped during the pause are not started afterwards.
     Resume,
 }
 
@@ -31,7 +31,7 @@ pub struct JobRow {
     pub cron: Option<String>,
     /// The time zone of the expression.
     pub zone: Option<String>,
-    /// Whether a run has begun, or waits to begin or to be repeated.
+    /// Whether the job is running, or is waiting for a run or a retry to start.
     pub active: bool,
     /// Whether an operator has paused the schedule.
     pub paused: bool,
@@ -43,7 +43,7 @@ pub struct JobRow {
     pub last_success: Option<u64>,
     /// How long the last run took, in milliseconds.
     pub last_duration_ms: Option<u64>,
-    /// Why the last run failed, or why the schedule cannot be planned.
+    /// Why the last run failed, or why the next time of the schedule cannot be computed.
     pub problem: Option<String>,
     /// How often the job has succeeded.
     pub succeeded: u64,

@@ -1,4 +1,5 @@
-//! The JSON that `--output json` and the HTTP API share, if it differs from the rows that nodes send.
+//! The JSON types that `--output json` and the HTTP API share. A type is defined here only if its JSON differs from the
+//! struct that nodes send.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -24,13 +25,14 @@ pub struct StatusJson {
     pub view: ViewAge,
 }
 
-/// The view that can be trusted least: unconfirmed before confirmed, then the oldest.
+/// Picks the least fresh of three answers' ages. An answer that the leader has not confirmed is less fresh than a
+/// confirmed one. Otherwise, the oldest is picked.
 pub fn weakest([first, second, third]: [ViewAge; 3]) -> ViewAge {
     let trust = |view: &ViewAge| (view.confirmed, std::cmp::Reverse(view.age_ms));
     [second, third].into_iter().fold(first, |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest })
 }
 
-/// The voters and the leader, with the age of the view.
+/// The voters and the leader, and how old this information is.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ClusterStatusJson {
     /// The voters and the leader.
@@ -53,13 +55,15 @@ pub struct ClusterJson {
     applied: u64,
     cluster_time_ms: u64,
     voters: Vec<VoterJson>,
-    /// The version of the rules that the cluster uses.
+    /// The version of the replicated state machine (the rules) that the cluster uses.
     rules: Option<u32>,
     builds: Vec<BuildRow>,
-    /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it, from version 7 of the rules on.
+    /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it. It is missing if `rules` is
+    /// below 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// Slow disks, wrong clocks, stalled mailboxes and the like. Only the status has them, and only if there are any.
+    /// Current problems, such as slow disks, wrong clocks and stalled mailboxes. Only `pando status` and its HTTP route
+    /// include this field, and only if there are problems.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub troubles: Vec<Trouble>,
@@ -82,7 +86,7 @@ impl ClusterJson {
 #[derive(Debug, Serialize, ToSchema)]
 struct VoterJson {
     name: NodeName,
-    /// This is text, because many readers of JSON round numbers of 64 bits.
+    /// The Raft id of the voter. It is a string, because many JSON parsers round 64-bit numbers.
     raft_id: String,
     address: String,
     /// How many log entries the voter is behind the leader.
@@ -104,7 +108,7 @@ impl From<ClusterRow> for ClusterJson {
 pub struct MemberJson {
     #[serde(flatten)]
     row: MemberRow,
-    /// The same as `raft_id`. JavaScript and jq round numbers that are so large.
+    /// The same as `raft_id`, but as a string, because JavaScript and jq round such large numbers.
     raft_id_text: String,
 }
 
@@ -117,13 +121,14 @@ impl From<MemberRow> for MemberJson {
 /// What a change does to one supervisor or child.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DifferenceJson {
-    /// How many processes a rolling update replaces at a time. It is left out if the change does not wait for its turn.
+    /// How many processes a rolling update replaces at a time. It is left out if no rolling update paces this change.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_once: Option<u32>,
     /// The keys of the spec that differ.
     keys: Vec<String>,
     path: Path,
-    /// The stopped supervisor or removed child that delays the start. It is left out if nothing does.
+    /// The stopped supervisor or removed child for which this member must wait before it starts. It is left out if
+    /// there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<Path>,
     what: DifferenceKind,
@@ -170,7 +175,7 @@ pub struct LogJson {
     stream: &'static str,
     line: String,
     path: Path,
-    /// Whether the rest of the line follows in a later row.
+    /// Whether this is only a part of a line, whose rest follows in a later log record.
     continues: bool,
 }
 
@@ -190,13 +195,14 @@ impl LogJson {
 pub struct SentJson {
     /// The mailbox.
     pub path: Path,
-    /// The id of a single message. It is `null` for several.
+    /// The id of the message, if exactly one was sent. It is `null` if several were sent.
     pub id: Option<String>,
     /// The number of new messages.
     pub accepted: u64,
-    /// The number of messages whose ids the mailbox already knew. They were not sent again.
+    /// The number of messages that were dropped as duplicates, because the mailbox already knew their ids.
     pub known: u64,
-    /// The states of the known messages. It is left out if there are none.
+    /// For the duplicate messages, how many of their originals are waiting, done and so on. It is left out if there
+    /// were no duplicates.
     #[serde(skip_serializing_if = "has_no_duplicates")]
     pub known_as: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is left out if none was scheduled.
@@ -226,7 +232,8 @@ fn has_no_duplicates(duplicates: &Duplicates) -> bool {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = MessageRow)]
 pub struct MessageJson {
-    // Generated clients know this schema by the name of the row, so the row cannot be a schema of its own.
+    // This struct has the name `MessageRow` in OpenAPI, which generated clients rely on. The real `MessageRow` is
+    // inlined, because a schema of its own would have the same name.
     #[serde(flatten)]
     #[schema(inline)]
     row: MessageRow,

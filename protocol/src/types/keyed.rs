@@ -12,7 +12,7 @@ use crate::types::schedule::{MAX_DELAY, SendTime};
 /// The most bytes in a key.
 pub const MAX_KEY: usize = 256;
 
-/// Checks the key of a message. The error completes a sentence about that message.
+/// Checks the key of a message. The error begins with "its key", so the caller must name the message before it.
 pub fn check_key(key: &str) -> Result<(), String> {
     if key.is_empty() {
         return Err("its key is empty: give it a key, or leave the key out".into());
@@ -26,7 +26,8 @@ pub fn check_key(key: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the time after which a message expires. The error completes a sentence about that message.
+/// Checks the time after which a message expires. The error begins with "its expiry", so the caller must name the
+/// message before it.
 pub fn check_expiry(expires: Duration) -> Result<(), String> {
     if expires.is_zero() || expires > MAX_DELAY {
         return Err("its expiry must be more than zero and at most ten years".into());
@@ -34,7 +35,8 @@ pub fn check_expiry(expires: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// A request to send messages, with the options that the older requests lack.
+/// A request to send messages to a mailbox. Unlike the older `Change::Send`, it can combine a delay with a reply, and
+/// can come from a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Sending {
@@ -42,12 +44,13 @@ pub struct Sending {
     pub to: Path,
     /// The messages. All of them are accepted, or none.
     pub messages: Vec<NewMessage>,
-    /// The client that gets the reply, by the name in its certificate. That needs exactly one message.
+    /// The client that waits for the reply, by the name in its certificate. If this is set, `messages` must have
+    /// exactly one message.
     pub asks: Option<NodeName>,
     /// When the messages are due. `None` enqueues them at once.
     pub when: Option<SendTime>,
-    /// Set if a node sends for one of its children. The node must be the caller. The rules check that the child runs there,
-    /// and that it may use the mailbox.
+    /// The node and the path of the sender, if a node sends these messages for one of its children. The request must
+    /// come from that node. The cluster checks that the child runs there and may send to this mailbox.
     pub child: Option<(NodeName, Path)>,
 }
 
@@ -58,7 +61,8 @@ impl Sending {
     }
 }
 
-/// The released [`NewMessage`] cannot gain fields, so reserved headers carry its key and its expiry to the mailbox.
+/// The key and the expiry of a [`NewMessage`] are stored in reserved headers. New fields in this public struct would
+/// break the programs that use it.
 impl NewMessage {
     /// Gives the message a key. Messages with the same key run one at a time and in order, and share a state.
     #[must_use]
@@ -79,13 +83,13 @@ impl NewMessage {
         self.headers.get(KEY).map(String::as_str)
     }
 
-    /// Whether the message has a key or an expiry. Such a message needs version 7 of the rules.
+    /// Whether the message has a key or an expiry. Such a message needs version 7 of the cluster's state machine.
     pub fn has_key_or_expiry(&self) -> bool {
         self.headers.contains_key(KEY) || self.headers.contains_key(EXPIRES_AFTER)
     }
 
-    /// Removes the key and the expiry from the headers, and returns them. Fails if one of them is invalid, or if
-    /// another header is reserved. The error completes a sentence about the message.
+    /// Removes the key and the expiry from the headers, and returns them. Fails if one of them is invalid, or if the
+    /// sender used another header name that Pando reserves. The error text does not name the message.
     pub fn take_key_and_expiry(&mut self) -> Result<(Option<String>, Option<Duration>), String> {
         if self.headers.is_empty() {
             return Ok((None, None));
@@ -102,9 +106,9 @@ impl NewMessage {
     }
 }
 
-/// The key, state and expiry of a message, as they travel in the headers of a [`Hand`](crate::mail::Hand), a
-/// [`MessageRow`](crate::mail::MessageRow) or a [`DeadLetterRow`](crate::mail::DeadLetterRow). Those released types cannot gain
-/// fields.
+/// The key, state and expiry of a message. They are stored as reserved headers in a delivery
+/// ([`Hand`](crate::mail::Hand)), a [`MessageRow`](crate::mail::MessageRow) or a
+/// [`DeadLetterRow`](crate::mail::DeadLetterRow), because new fields in those public structs would break programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Marks {
@@ -112,7 +116,7 @@ pub struct Marks {
     pub key: Option<String>,
     /// The current state of the key. For a dead letter, this is the state at the time of its failure.
     pub state: Option<Payload>,
-    /// When the message expires, in milliseconds since the Unix epoch. Only a row has this.
+    /// When the message expires, in milliseconds since the Unix epoch. It is set in listings, but not in deliveries.
     pub expires: Option<u64>,
 }
 
@@ -136,7 +140,7 @@ impl Marks {
         }));
     }
 
-    /// Removes the marks from the headers, so that only those of the sender are left.
+    /// Removes the reserved headers for key, state and expiry, and returns their values. The sender's headers remain.
     pub fn take_from(headers: &mut Headers) -> Self {
         let text = headers.remove(STATE).map(|text| text.into_bytes().into());
         let binary = headers.remove(STATE_BASE64).and_then(|text| Payload::from_base64(&text).ok());
@@ -145,7 +149,7 @@ impl Marks {
     }
 }
 
-/// The bytes that the state of a key counts against `max_bytes`.
+/// The number of bytes that the state of a key counts toward its mailbox's limit `max_bytes`.
 pub fn state_weight(key: &str, state: &Payload) -> u64 {
     (key.len() + state.len()) as u64 + MESSAGE_OVERHEAD
 }
@@ -159,13 +163,13 @@ pub struct KeyRow {
     pub key: String,
     /// The length of the key's state. It is `None` if the key has no state.
     pub bytes: Option<u64>,
-    /// The state as text. This is only the beginning, unless whole states were requested.
+    /// The state of the key as text. It is cut short, unless the query asked for whole states.
     pub state: String,
     /// The whole state as base64, if whole states were requested and the state is not UTF-8.
     pub state_base64: Option<String>,
     /// The number of messages with this key that wait or are in flight.
     pub messages: u64,
-    /// The id of the dead letter that holds the key.
+    /// The id of the dead letter that blocks later messages with this key, if the mailbox has `hold_failed_keys`.
     pub held_by: Option<String>,
 }
 
@@ -176,7 +180,7 @@ pub struct KeyRow {
 pub struct KeySummary {
     /// The keys that have state.
     pub states: u64,
-    /// The bytes that all states count against `max_bytes`.
+    /// The bytes that the states of all keys count toward the mailbox's limit `max_bytes`.
     pub state_bytes: u64,
     /// The messages that wait behind another message of their key.
     pub behind: u64,

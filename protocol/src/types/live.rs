@@ -1,4 +1,5 @@
-//! The status and the resource usage of a running child. They change too often for the log, so only its node has them.
+//! The status and the resource usage of a running child. They change too often to be stored in the Raft log, so only
+//! the child's node has them.
 
 use std::fmt;
 
@@ -38,7 +39,7 @@ pub struct ResourceUsage {
     pub memory_bytes: u64,
     /// Milliseconds of CPU time since the start.
     pub cpu_ms: u64,
-    /// Percent of one core, since the previous measurement or else since the start.
+    /// The CPU load in percent of one core, averaged since the previous measurement or else since the run started.
     pub cpu_percent: u32,
     /// The limits of the run.
     pub limits: ResourceLimits,
@@ -58,7 +59,8 @@ impl ResourceUsage {
     }
 }
 
-/// Shows bytes as `1.5 MiB` or `2 GiB`. The rules store this text, so a change needs a new version of them.
+/// Shows bytes as `1.5 MiB` or `2 GiB`. This text is stored in the replicated state, so all voters must format it
+/// alike. A change of the format therefore needs a new version of the state machine.
 #[derive(Debug, Clone, Copy)]
 pub struct MemorySize(pub u64);
 

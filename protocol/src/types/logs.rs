@@ -8,9 +8,10 @@ use crate::types::ids::{Incarnation, NodeName, Path};
 pub use crate::types::message::logs::{LogPosition, LogPositions, LogReadOptions, LogResume};
 use crate::types::message::{Call, Item, LogLine};
 
-/// Shown after a part of a line if the rest follows later.
+/// The text that is shown after an incomplete log line, whose rest follows later.
 pub const CONTINUES_MARK: &str = " [line continues]";
-/// An older node knows no positions. After a break it is asked for so many lines, and known ones are left out.
+/// The least number of recent log lines to request when a broken stream is resumed. An older node cannot continue at an
+/// exact position, so it sends these lines, and the client drops those that it already has.
 const OVERLAP: u32 = 1_000;
 
 /// The fields of [`Call::Logs`] as one value.
@@ -46,9 +47,10 @@ pub struct LogProgress {
     request: LogRequest,
     resume: LogResume,
     has_resumed: bool,
-    /// The last line of each node. It stands in for the position if an older node takes part.
+    /// The last log line received from each node. If an older node cannot resume at an exact position, this line shows
+    /// which of the lines that it sends again are duplicates.
     last: BTreeMap<NodeName, LastLine>,
-    /// Nodes that may send known lines again, up to this line.
+    /// For each node that may repeat log lines after a reconnect, the last line that was received before the break.
     repeated: BTreeMap<NodeName, LastLine>,
 }
 
@@ -57,19 +59,20 @@ struct LastLine {
     written: (Incarnation, Duration),
     /// The number of lines of that millisecond.
     count: u64,
-    /// Whether the resumed stream is known to begin before that millisecond.
+    /// Whether a line has arrived since the reconnect. Only that first line is checked for a gap in the log.
     overlaps: bool,
 }
 
 impl LogProgress {
-    /// The progress of a stream that began at `began`, counted from the Unix epoch.
+    /// Starts to track a stream of log lines. `began` is the stream's start time, since the Unix epoch.
     pub fn new(request: LogRequest, began: Duration) -> Self {
         let first = LogResume { positions: BTreeMap::new(), began, tail: request.tail };
         let resume = request.options.resume.clone().unwrap_or(first);
         Self { request, resume, has_resumed: false, last: BTreeMap::new(), repeated: BTreeMap::new() }
     }
 
-    /// The request to send. With `again` it asks for what has not arrived yet.
+    /// The request that opens the log stream. Set `again` after a broken connection, to ask for the lines that have not
+    /// arrived yet.
     pub fn request(&mut self, again: bool) -> LogRequest {
         let mut request = self.request.clone();
         if again {
@@ -85,7 +88,8 @@ impl LogProgress {
         &self.resume
     }
 
-    /// Records an item, and adds it to `new` unless it has arrived before or was not asked for.
+    /// Records an item of the log stream, and appends it to `new`. A line is dropped instead if it is a duplicate, or
+    /// older than the request asked for.
     pub fn receive(&mut self, item: Item, new: &mut Vec<Item>) {
         match &item {
             Item::LogStart { node, positions } => {
@@ -118,7 +122,8 @@ impl LogProgress {
         }
     }
 
-    /// Older nodes ignore the options, so their lines are filtered here.
+    /// Whether a line is older than the request asked for. Older nodes ignore the option `since`, so the client has to
+    /// filter their lines.
     fn is_too_old(&self, line: &LogLine) -> bool {
         let only_new = self.has_resumed && self.resume.tail == 0 && !self.last.contains_key(&line.node);
         let oldest = self.request.options.since.max(only_new.then_some(self.resume.began));

@@ -1,4 +1,4 @@
-//! Messages for workers: how they are sent, delivered, settled and shown. See `docs/design.md#mailboxes`.
+//! Messages for workers: how they are sent, delivered, acknowledged and shown. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sender ── NewMessage ──► mailbox ── Hand ──► runner ── worker::ToWorker ──► worker
@@ -38,14 +38,15 @@ pub const MAX_FAILURE: usize = 4 << 10;
 pub const MAX_BATCH: usize = 10_000;
 /// The most bytes of messages in one request. This keeps every request well below the size limit of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
-/// A [`Hand`] has this header if its message may have run before. The runner turns it into a field of the line.
-/// Neither `--header` nor an HTTP header can have this name, and the cluster refuses it from other senders.
+/// The header that marks a delivery whose message may have run before. The node removes it, and tells the worker
+/// through a field of the worker protocol instead. Senders cannot set this header: its name is invalid for `--header`
+/// and in HTTP, and the cluster refuses it.
 pub const REDELIVERED: &str = "pando=redelivered";
-/// The reason in a rejection begins with these words if the mailbox does not know a message id.
-/// The text is part of the released wire format, and must never change.
+/// The start of the error text for a message id that the mailbox does not know. Clients match on this text, so it must
+/// never change.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";
-/// The reason in a rejection begins with these words if a message cannot be shown because a worker has finished it.
-/// The text is part of the released wire format, and must never change.
+/// The start of the error text for a message that cannot be shown because a worker has finished it. Clients match on
+/// this text, so it must never change.
 pub const FINISHED_MESSAGE: &str = "has finished message";
 
 /// The content of a message, reply or state. Pando does not interpret it.
@@ -146,9 +147,9 @@ pub type Headers = BTreeMap<String, String>;
 /// A message as it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMessage {
-    /// The sender's own id for the message. The mailbox treats another message with this id as a duplicate while it has
-    /// this one, and for ten minutes after this one is done. With `None`, the mailbox assigns an id, and every send is
-    /// a new message. An id has 1 to [`MAX_MESSAGE_ID`] bytes, and does not begin with `#`.
+    /// The sender's own id for the message. Another message with the same id is dropped as a duplicate while this one
+    /// is in the mailbox, and for ten minutes after this one is done. With `None`, the mailbox assigns an id, and every
+    /// send is a new message. An id has 1 to [`MAX_MESSAGE_ID`] bytes, and does not begin with `#`.
     pub id: Option<Arc<str>>,
     /// The headers, with at most [`MAX_HEADERS`] bytes.
     pub headers: Headers,
@@ -177,9 +178,10 @@ pub struct Sent {
     pub first: u64,
     /// The number of new messages.
     pub accepted: u64,
-    /// The messages whose ids the mailbox already knew. They were not sent again.
+    /// The messages that were dropped as duplicates, because the mailbox already knew their ids.
     pub known: Vec<Known>,
-    /// The states of the known messages. All counts are zero before version 4 of the rules.
+    /// For the duplicates in `known`, how many of their originals are waiting, done and so on. A cluster whose state
+    /// machine is older than version 4 reports only zeros.
     #[serde(default, with = "added::SentDuplicates")]
     pub duplicates: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
@@ -187,7 +189,7 @@ pub struct Sent {
     pub due: Option<u64>,
 }
 
-/// The states of earlier messages whose ids were sent again.
+/// For messages that were sent again with a known id, the number of original messages in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Duplicates {
@@ -256,7 +258,8 @@ pub enum DeathKind {
 }
 
 impl DeathKind {
-    /// The kinds of the second release. The length of this array cannot change, so prefer [`Self::KNOWN`].
+    /// The four kinds that existed in Pando's second release, without `Expired`. A longer array would be another type
+    /// and break programs, so prefer [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed];
     /// Every kind that this build knows, in order.
     pub const KNOWN: &[Self] = &[Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed, Self::Expired];
@@ -279,23 +282,23 @@ impl fmt::Display for DeathKind {
     }
 }
 
-/// What happens to the messages of a mailbox that a change removes.
+/// What happens to the remaining messages of a mailbox when a new spec or a deletion removes that mailbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Leftover {
     /// The change is refused while the mailbox has messages.
     #[default]
     Refuse,
-    /// The messages become dead letters of a closed mailbox.
+    /// The messages become dead letters. The mailbox stays only to hold its dead letters.
     DeadLetter,
     /// The messages and the dead letters are purged.
     Purge,
 }
 
-/// One delivery of a message to the runner of a worker.
+/// One delivery of a message, which the cluster sends to the node of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hand {
-    /// The number of the delivery. Each session counts from 1 without gaps, so a runner that has a higher number also
-    /// has this one.
+    /// The number of the delivery. The deliveries of each node session are numbered from 1 without gaps. A node that
+    /// has received a higher number has therefore received this delivery too.
     pub number: u64,
     /// The worker that gets the message.
     pub worker: Path,
@@ -307,7 +310,7 @@ pub struct Hand {
     pub attempt: u32,
     /// The number of times that the message was redriven, plus one.
     pub life: u32,
-    /// Whether a sender waits for the reply. Otherwise the reply is dropped.
+    /// Whether a sender waits for the worker's reply. If not, any reply is dropped.
     pub asks: bool,
     /// The headers of the message.
     pub headers: Headers,
@@ -316,18 +319,20 @@ pub struct Hand {
 }
 
 impl Hand {
-    /// A delivery without content. The runner returns it at once, which shows that its node is alive.
+    /// Turns this delivery into an empty one that only tests whether the node is alive. The node returns it at once,
+    /// without passing it to the worker.
     pub fn into_probe(self) -> Self {
         Self { attempt: 0, headers: Headers::new(), payload: Payload::default(), ..self }
     }
 
-    /// Whether this delivery is a probe, which the runner must return as [`Word::Untouched`].
+    /// Whether this is an empty delivery that only tests whether the node is alive. The node must return it as
+    /// [`Word::Untouched`].
     pub fn is_probe(&self) -> bool {
         self.attempt == 0
     }
 }
 
-/// The outcome of a delivery, as the worker or its runner reports it.
+/// The outcome of one delivery of a message, as the worker or its node reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
     /// The number of the [`Hand`].
@@ -337,7 +342,7 @@ pub struct Settlement {
 }
 
 impl Settlement {
-    /// An upper bound of the bytes that the settlement takes in a queue or on the network.
+    /// An upper bound of the bytes that this outcome of a delivery takes in a queue or on the network.
     pub fn weight(&self) -> usize {
         let content = match &self.word {
             Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
@@ -349,7 +354,8 @@ impl Settlement {
     }
 }
 
-/// The bytes that a settlement counts beside its reply or error. This is more than its encoding needs.
+/// The bytes that are counted for each outcome of a delivery, in addition to its reply or error text. This is more than
+/// the encoding needs.
 const SETTLEMENT_OVERHEAD: usize = 64;
 
 /// How a worker settles a message.
@@ -372,11 +378,14 @@ pub enum Word {
     },
     /// The worker returned the message without working on it. Another worker gets it.
     Returned,
-    /// The worker never saw the message, because it waited too long on the node or was a probe.
+    /// The node returned the message without passing it to the worker. Either the message waited too long on the node,
+    /// or the delivery only tested whether the node is alive.
     Untouched,
-    /// Like [`Self::Done`], with a change of state or with follow-ups. It needs version 7 of the rules.
+    /// Like [`Self::Done`], but it also changes the key's state or sends further messages. The cluster needs version 7
+    /// of the state machine for this.
     DoneWith(Box<Effects>),
-    /// Like [`Self::Failed`], but the worker chooses the retry delay. It needs version 7 of the rules.
+    /// Like [`Self::Failed`], but the worker chooses the retry delay. The cluster needs version 7 of the state machine
+    /// for this.
     RetryAfter {
         /// The error text, with at most [`MAX_FAILURE`] bytes.
         error: String,
@@ -413,19 +422,20 @@ pub struct MailboxRow {
     pub in_flight: u64,
     /// The number of messages that operators have purged.
     pub purged: u64,
-    /// The number of waiting messages that are in a retry delay, or wait for their turn in a redrive.
+    /// The number of waiting messages that are not deliverable yet, because of a retry delay or a rate-limited redrive.
     pub delayed: u64,
-    /// The number of waiting messages that are held back until Pando knows whether their worker also crashes without
-    /// them.
+    /// The number of waiting messages that are held back because a worker crashed while it held them. Pando first tests
+    /// whether the worker also crashes without them, to decide whether they are to blame.
     pub undecided: u64,
-    /// The number of waiting messages that are delivered apart from others, because they may crash workers or nodes.
+    /// The number of waiting messages that may have crashed a worker or a node. They are delivered separately from
+    /// other messages, to find the one at fault.
     pub suspects: u64,
     /// The number of attempts that were charged to messages.
     pub charged: u64,
     /// The number of repeated deliveries. The first delivery after a send or a redrive does not count.
     pub redelivered: u64,
-    /// The number of ids of done or purged messages that were forgotten within ten minutes, because too many were
-    /// stored.
+    /// The number of message ids that the mailbox forgot early, because it stored too many. Normally, it remembers the
+    /// id of a done or purged message for ten minutes, to detect duplicates.
     pub ids_forgotten: u64,
     /// Bytes that count against `max_bytes`, dead letters included.
     pub bytes: u64,
@@ -433,7 +443,7 @@ pub struct MailboxRow {
     pub max_messages: u64,
     /// The limit on the bytes in the mailbox.
     pub max_bytes: u64,
-    /// Milliseconds of cluster time since the oldest waiting message was enqueued.
+    /// The age of the oldest waiting message in milliseconds. Time during which the cluster was down does not count.
     pub oldest_ms: Option<u64>,
     /// The number of messages that were enqueued during the last 60 s.
     pub enqueued_per_minute: u64,
@@ -447,7 +457,8 @@ pub struct MailboxRow {
     pub blocked: Option<String>,
     /// The workers of the mailbox.
     pub workers: Vec<WorkerRow>,
-    /// Messages that are not due yet. They count towards the limits, but not as enqueued or waiting.
+    /// The number of scheduled messages that are not due yet. They count toward `max_messages` and `max_bytes`, but not
+    /// toward `enqueued` or `waiting`.
     #[serde(default, with = "added::RowScheduled")]
     pub scheduled: u64,
     /// The cron schedules of the mailbox.
@@ -473,7 +484,8 @@ pub struct WorkerRow {
     pub done: u64,
     /// The number of different messages on which the worker has failed or crashed since its last success.
     pub streak: u32,
-    /// Whether the worker is sick. It then gets one message at a time, with pauses.
+    /// Whether the worker is sick, which means that it has failed on several different messages in a row. It then gets
+    /// one message at a time, with pauses.
     pub sick: bool,
 }
 
@@ -498,13 +510,13 @@ pub struct MessageRow {
     /// The headers, if whole messages were requested.
     #[cfg_attr(feature = "json", schema(value_type = BTreeMap<String, String>))]
     pub headers: Headers,
-    /// The payload as text. This is only the beginning, unless whole messages were requested.
+    /// The payload as text. It is cut short, unless the query asked for whole messages.
     pub payload: String,
     /// The whole payload as base64, if it is not UTF-8.
     pub payload_base64: Option<String>,
     /// The length of the payload.
     pub bytes: u64,
-    /// The recorded attempts, the oldest first, if whole messages were requested.
+    /// The recorded attempts at the message, the oldest first. It is empty unless the query asked for whole messages.
     pub attempts: Vec<AttemptRow>,
     /// The number of attempts whose records were dropped.
     pub attempts_left_out: u32,
@@ -527,7 +539,7 @@ impl MessageRow {
 pub enum MessageState {
     /// The message waits for a worker.
     Waiting,
-    /// The message is scheduled, or it waits for the end of a retry delay or for its turn in a redrive.
+    /// The message is not deliverable yet, because of a schedule, a retry delay or a rate-limited redrive.
     Delayed,
     /// A worker or its node holds the message.
     InFlight,
@@ -594,7 +606,8 @@ pub struct AttemptRow {
     pub stderr: String,
     /// Whether the attempt counts toward `max_attempts`.
     pub charged: bool,
-    /// A text that says whether the message or a restart budget was charged, or why neither was.
+    /// A text that says who was blamed for this attempt: the message, or the worker through its restart budget. If
+    /// neither was, it gives the reason.
     pub payer: String,
 }
 

@@ -1,8 +1,9 @@
 //! The purpose of a connection, which the dialling side states in its first packet.
 //!
-//! A node has to choose the thread for a connection before the handshake begins. The only thing that it can read so early is the
-//! connection id that the other side picked, so the first bytes of that id carry the purpose. The first release picks a random id and
-//! ignores ours. A stated purpose therefore also shows that the other side is newer than the first release.
+//! A node must choose the thread for a connection before the handshake begins. At that point it can read only the
+//! connection id that the dialling side picked, so the first bytes of that id carry the purpose. Pando's first release
+//! picks a fully random id, and ignores the purpose in the ids of others. A peer that states a purpose is therefore
+//! newer than that release.
 //!
 //! A purpose grants no rights. The node checks it against the certificate after the handshake.
 
@@ -15,23 +16,27 @@ use quinn_proto::{ConnectionIdGenerator, RandomConnectionIdGenerator};
 pub enum Purpose {
     /// Requests of clients, also if a node passes them on.
     Requests = 1,
-    /// Raft's log and votes, forwarded streams, or the session of an older runner.
+    /// Traffic between nodes: Raft's log and votes, and forwarded streams. Older nodes also use it for their session.
     Cluster = 2,
     /// Raft's heartbeats and nothing else.
     Heartbeats = 3,
-    /// Long answers and logs between nodes. The receiver buffers little of each stream, because its own client may be slow.
+    /// Large answers and log output that one node fetches from another for a client. The receiving node buffers little
+    /// of each stream, because that client may read slowly.
     Bulk = 4,
-    /// The session of a runner. A voter may have thousands of these. An older voter takes it for [`Self::Cluster`].
+    /// The connection over which a node keeps its session with the cluster. A voter may have thousands of these. An
+    /// older voter treats this purpose as [`Self::Cluster`].
     Session = 5,
 }
 
 impl Purpose {
-    /// Awaits `connecting`. All purposes use the same timers, so this method exists only for programs that already call it.
+    /// Only awaits `connecting`, and ignores the purpose. The method remains so that programs that call it still
+    /// compile.
     pub async fn timing<T>(self, connecting: impl Future<Output = T>) -> T {
         connecting.await
     }
 
-    /// The purpose that the other side stated. It is `None` if that side is of the first release.
+    /// The purpose that the dialling side stated. It is `None` if that side runs Pando's first release, which states
+    /// none.
     pub fn of(incoming: &Incoming) -> Option<Self> {
         Self::in_id(&incoming.orig_dst_cid())
     }
@@ -54,14 +59,16 @@ impl Purpose {
         ConnectionId::new(&[&stated[..], &random].concat())
     }
 
-    /// Older nodes read only the first byte.
+    /// The bytes that stand for this purpose in a connection id. Those of `Session` begin with the byte of `Cluster`,
+    /// because older nodes read only the first byte and do not know `Session`.
     fn bytes(self) -> Vec<u8> {
         if self == Self::Session { [&[Self::Cluster as u8][..], b"sess"].concat() } else { vec![self as u8] }
     }
 }
 
 const MARK: &[u8] = b"pando:";
-/// The longest id. RFC 9000 (section 7.2) asks for at least 8 bytes that nobody can predict, and 9 or more remain.
+/// The length of a connection id, which is the most that QUIC allows. After the purpose, at least 9 bytes remain for
+/// random data. RFC 9000 (section 7.2) requires 8.
 const ID_BYTES: usize = 20;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Keeps the queue of a thin link short, so that heartbeats and beats do not wait behind bulk data.
+//! A congestion controller that keeps the packet queue of a slow link short, so that Raft heartbeats and lease renewals
+//! do not wait behind bulk data.
 //!
 //! Cubic sends more until packets are lost, so it fills whatever queue the link has. This controller puts a ceiling on Cubic's
 //! window, and lowers it if packets take more than [`QUEUE_TARGET`] longer than they do on the idle path.
@@ -11,17 +12,22 @@ use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// The longest wait in queues that a connection accepts. It exceeds the 25 ms for which a peer may delay an acknowledgement.
+/// The longest queueing delay that a connection accepts before it sends less. It is above the 25 ms for which a peer
+/// may delay an acknowledgement, so that such a delay is not mistaken for a queue.
 const QUEUE_TARGET: Duration = Duration::from_millis(40);
-/// The ceiling always allows so many packets. A peer acknowledges every second one at once.
+/// The congestion window is never capped below this many packets. A peer acknowledges only every second packet at once,
+/// so a smaller window could stall on a delayed acknowledgement.
 const FEWEST_PACKETS: u64 = 4;
-/// The first ceiling. A leader sends a large entry to all followers at once, and their first windows must not fill its link.
+/// The initial cap on the congestion window, in packets. It is small because a leader sends a large log entry to all
+/// followers at once, and these connections together must not fill the leader's link.
 const FIRST_PACKETS: u64 = 10;
-/// If packets are late for so long although hardly any are sent, the path itself has become longer.
+/// If round trips stay slow for this long although hardly any data is in flight, a queue cannot be the cause. The
+/// slower round trip then becomes the new baseline of the path.
 const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
 
-/// How many packets of a connection the peer has acknowledged. The statistics of quinn count ACK frames instead, and a
-/// peer that receives nothing any more keeps repeating its last acknowledgement.
+/// The number of packets of a connection that the peer has acknowledged. It grows only while the peer receives data.
+/// Quinn's own count of ACK frames does not show that, because a peer that receives nothing keeps repeating its last
+/// acknowledgement.
 pub fn acknowledged_packets(connection: &Connection) -> u64 {
     connection.congestion_state().into_any().downcast::<CappedCubic>().map_or(0, |controller| controller.packets)
 }
@@ -39,7 +45,7 @@ impl ControllerFactory for ShortQueues {
 struct CappedCubic {
     cubic: Box<dyn Controller>,
     ceiling: Ceiling,
-    /// The bytes of the acknowledgement that is being read, and when the newest of them were sent.
+    /// The number of bytes that the current ACK frame has confirmed so far, and the send time of its newest packet.
     acknowledged: Option<(u64, Instant)>,
     /// All packets that were acknowledged.
     packets: u64,
@@ -51,7 +57,8 @@ impl Controller for CappedCubic {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        // Cubic must not grow a window that the ceiling keeps it from trying.
+        // If Cubic's window is far above our cap, report the sender as limited by the application. Cubic then stops
+        // growing a window that is never tested against the network.
         let is_capped = self.cubic.window() > self.ceiling.bytes.saturating_mul(2);
         self.cubic.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
         self.packets += 1;
@@ -100,9 +107,9 @@ struct Ceiling {
     floor: u64,
     /// The round trip of the idle path.
     idle: Duration,
-    /// When the ceiling was last lowered. Packets from before that say nothing about the new one.
+    /// When the cap on bytes in flight was last lowered. Delays of packets sent before then do not lower it again.
     lowered: Instant,
-    /// Since when every packet has been late, although no more than the floor was in flight.
+    /// The time since which every round trip has been slow although at most `floor` bytes were in flight.
     late_since: Option<Instant>,
 }
 
@@ -112,14 +119,16 @@ impl Ceiling {
         Self { bytes, floor, idle: Duration::MAX, lowered: now, late_since: None }
     }
 
-    /// Notes that `acknowledged` of the `in_flight` bytes have arrived. The newest of them was sent at `sent`.
+    /// Adjusts the cap on bytes in flight after an acknowledgement. The cap grows if the round trip was fast, and
+    /// shrinks if it was slow. `acknowledged` of the `in_flight` bytes have arrived, and the newest left at `sent`.
     fn note(&mut self, now: Instant, sent: Instant, acknowledged: u64, in_flight: u64) {
         let round_trip = now.saturating_duration_since(sent);
         self.idle = self.idle.min(round_trip);
         let queued = round_trip - self.idle;
         if queued <= QUEUE_TARGET {
             self.late_since = None;
-            // The ceiling doubles with each round trip while the queue is nearly empty, but only if it is in use.
+            // Raise the cap on bytes in flight only if at least half of it is used. It doubles per round trip while
+            // there is almost no queueing delay, and otherwise grows by an eighth.
             let growth = if queued <= QUEUE_TARGET / 4 { acknowledged } else { acknowledged / 8 };
             if in_flight >= self.bytes / 2 {
                 self.bytes += growth;
@@ -140,7 +149,8 @@ impl Ceiling {
 mod tests {
     use super::*;
 
-    /// Sends a full window for so many round trips over a link with an endless queue. Returns the last wait in that queue.
+    /// Simulates `rounds` round trips with a full window, over a link whose queue never drops packets. Returns the
+    /// queueing delay of the last round trip.
     fn send(ceiling: &mut Ceiling, now: &mut Instant, path: Duration, bytes_a_second: f64, rounds: u32) -> Duration {
         let mut round_trip = path;
         for _ in 0..rounds {

@@ -1,8 +1,8 @@
 //! The UDP socket of an endpoint. It works like quinn's own, but avoids needless wakeups.
 //!
-//! If a socket is polled for writability, every sent packet wakes a thread. The send buffer is rarely full, so this
-//! socket polls for that only after a send would have blocked. It also skips the empty read that would follow a read
-//! with fewer packets than its batch size.
+//! If a socket is registered for writability, every sent packet wakes a thread. The send buffer is rarely full, so this
+//! socket registers for that only after a send would have blocked. It also saves a system call when it reads: a batch
+//! that is not full shows that no packet is left, so it does not read again to find that out.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -75,7 +75,7 @@ impl AsyncUdpSocket for Socket {
             let mut watched = ready!(self.io.poll_read_ready(context))?;
             match self.state.recv(self.io.get_ref().into(), buffers, meta) {
                 Ok(packets) => {
-                    // The kernel returns fewer packets only if it has no more.
+                    // A batch that is not full means that the kernel has no more packets, so wait for the next wakeup.
                     if packets < buffers.len().min(BATCH_SIZE) {
                         watched.clear_ready();
                     }
@@ -109,9 +109,11 @@ impl AsyncUdpSocket for Socket {
 #[derive(Debug)]
 struct WritePoller {
     socket: Arc<Socket>,
-    /// A duplicate of the socket that is registered for writability. It exists only while the buffer is full.
+    /// A duplicate of the socket that is registered for writability. It exists only while the kernel's send buffer is
+    /// full.
     watched: Option<AsyncFd<UdpSocket>>,
-    /// The timer for the next try, if the duplicate could not be made.
+    /// The timer for the next attempt to send. It is used if the socket could not be duplicated to wait for
+    /// writability.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -121,7 +123,8 @@ impl UdpPoller for WritePoller {
             if self.watched.is_none() && self.pause.is_none() {
                 match self.socket.io.get_ref().try_clone().and_then(|socket| watch(socket, Interest::WRITABLE)) {
                     Ok(watched) => self.watched = Some(watched),
-                    // The process may be out of file descriptors. Returning the error would end the connection.
+                    // The process may be out of file descriptors. Pause and try again, because returning the error
+                    // would end the connection.
                     Err(_) => self.pause = Some(Box::pin(sleep(PAUSE))),
                 }
             }
@@ -142,7 +145,7 @@ impl UdpPoller for WritePoller {
 /// The pause between two tries to send if the socket cannot be polled for writability.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Registers a socket for one interest. Tokio's own sockets are always registered for both.
+/// Registers a socket with tokio for either reading or writing. Tokio's own `UdpSocket` always registers for both.
 #[allow(unsafe_code)]
 fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     // SAFETY: a socket of the standard library owns its descriptor, and names the same one until it is dropped.
@@ -208,7 +211,7 @@ mod tests {
         timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("room").unwrap();
         assert!(!socket.is_full.load(Ordering::SeqCst) && poller.watched.is_none());
 
-        // This simulates a process that has no file descriptor left for the duplicate.
+        // Simulate a process without a free file descriptor. It cannot duplicate the socket, so it waits on a timer.
         socket.is_full.store(true, Ordering::SeqCst);
         poller.pause = Some(Box::pin(sleep(PAUSE)));
         timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("a try").unwrap();

@@ -58,8 +58,8 @@ fn foreign_syntax(text: &str, at: usize) -> Option<RawMistake> {
     mark(after_key, 1, format!("expected {ASSIGNMENT}, found `:`; TOML writes key = value"))
 }
 
-/// Rewords an error of the parser. The `toml` crate has no typed kinds of errors, so this has to match its texts. An
-/// unknown text is passed on, together with what was found. The spec is refused in either case.
+/// Rewords a syntax error of the `toml` crate. That crate has no error kinds, so this matches the text of its message.
+/// An unknown message is kept, with a description of the token that was found.
 fn what(text: &str, span: &TextSpan, message: &str) -> String {
     let (kind, expected) = message.split_once(", expected ").unwrap_or((message, ""));
     let found = found(text, span.start);
@@ -109,7 +109,7 @@ fn what(text: &str, span: &TextSpan, message: &str) -> String {
         "redundant numeric sign" => format!("expected one sign at most, found another: {found}"),
         "`_` may only go between digits" => format!("expected _ only between digits, found {found}"),
         "invalid boolean" if is_meant_as_boolean(word) => instead("true or false"),
-        // The parser guesses the type of a value from its first character.
+        // The parser takes any unquoted word that begins with `t` or `f` for a boolean. This one probably lacks quotes.
         "invalid boolean" => unquoted(word, &found),
         _ if is_about_number(kind) => unquoted(word, &found),
         "cannot recurse further; max recursion depth met" | "recursion limit" => {
@@ -127,7 +127,7 @@ fn unquoted(word: &str, found: &str) -> String {
     format!("expected {VALUE}, found `{}`; put text in quotes, and a list of values in [ ]", shortened(word))
 }
 
-/// The value without quotes that `at` points into.
+/// The unquoted word that contains the offset `at`.
 fn word_around(text: &str, at: usize) -> &str {
     let is_border = |c: char| c.is_ascii_whitespace() || "=,[]{}#".contains(c);
     let start = text[..text.floor_char_boundary(at)].rfind(is_border).map_or(0, |border| border + 1);
@@ -144,7 +144,8 @@ fn is_about_number(kind: &str) -> bool {
         .any(|part| kind.contains(part))
 }
 
-/// The parser reports a missing value in an inline table as an unterminated string, so this tells the two apart.
+/// The message for the parser's error about an unclosed single quote. The parser also gives that error for a missing
+/// value in an inline table, so this looks at the line to tell what is really missing.
 fn unclosed_or_missing(text: &str, span: &TextSpan, found: &str) -> String {
     let before = text.get(..span.start).unwrap_or_default();
     let line = before.rsplit('\n').next().unwrap_or_default();

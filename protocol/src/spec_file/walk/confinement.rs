@@ -7,7 +7,8 @@ use super::super::keys::{self, MemberKeys};
 use super::super::values::SpecReader;
 
 impl MemberKeys {
-    /// Moves the keys that were collected beside the process into it.
+    /// Moves the environment, resource limits, check options and user, which were read into fields of their own, into
+    /// `self.process`.
     pub fn with_whole_process(mut self) -> Self {
         fn boxed<T: Default + PartialEq>(value: T) -> Option<Box<T>> {
             (value != T::default()).then(|| Box::new(value))
@@ -21,7 +22,8 @@ impl MemberKeys {
 }
 
 impl SpecReader<'_> {
-    /// Single letters count in steps of 1024, as in systemd and Docker.
+    /// Reads a size such as `256MiB` as bytes. A single letter, as in `256M`, means a power of 1024, as in systemd and
+    /// Docker. `256MB` means a power of 1000.
     pub fn memory(&mut self, element: &Element) -> Option<u64> {
         self.quantity(element, "a size with a unit, such as \"256MiB\" or \"1.5GiB\"", |unit| {
             let (prefix, rest) = unit.split_at_checked(1)?;
@@ -45,13 +47,14 @@ impl SpecReader<'_> {
         Some(u32::try_from(millicores).unwrap_or(u32::MAX))
     }
 
-    /// A number and a unit. `factor` gets the unit in lower case. A result that is too large becomes `u64::MAX`.
+    /// Reads a number with a unit, and multiplies it by the factor of that unit. `factor` is called with the unit in
+    /// lower case. A result that is too large becomes `u64::MAX`.
     fn quantity(&mut self, element: &Element, expected: &str, factor: fn(&str) -> Option<f64>) -> Option<u64> {
         let text = match &element.value {
             ElementValue::Text(text) => text.trim(),
             _ => self.source(element),
         };
-        // The number may have an exponent, as programs write it into JSON.
+        // Split after the last digit, not at the first letter, because the number may have an exponent, as in `1e-3`.
         let (number, unit) = text.split_at(text.rfind(|c: char| c.is_ascii_digit() || c == '.').map_or(0, |at| at + 1));
         let number = number.replace('_', "").parse::<f64>().ok().filter(|number| number.is_sign_positive());
         let parts = number.zip(factor(&unit.trim().to_ascii_lowercase()));
@@ -68,7 +71,8 @@ impl SpecReader<'_> {
         }
     }
 
-    /// A decimal integer is refused, because nobody can tell whether 27 means 0o27 or 0o33.
+    /// Reads a umask such as `"027"` or `0o27`. A plain integer such as `27` is refused, because it is unclear whether
+    /// its author meant octal or decimal.
     pub fn umask(&mut self, element: &Element) -> Option<u16> {
         let digits = match &element.value {
             ElementValue::Text(text) => Some(text.trim().trim_start_matches("0o")),

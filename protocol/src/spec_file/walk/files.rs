@@ -54,7 +54,8 @@ impl SpecReader<'_> {
             packages.extend(package);
             process.download_headers.extend(entry.into_download_headers());
         }
-        // Another order must not restart the child. Packages keep theirs, because a later one may replace files.
+        // Sort the files, so that reordering them in the spec does not restart the child. Packages, such as archives,
+        // keep their order, because a later one may overwrite files of an earlier one.
         files.sort_by(|a, b| a.to.cmp(&b.to));
         (process.files, process.packages) = (files.into(), packages.into());
     }
@@ -93,7 +94,7 @@ impl SpecReader<'_> {
         mode
     }
 
-    /// The keys of an entry. A plain text stands for `from`.
+    /// Reads one entry of `files`, or the value of `image`. A plain string `"app.py"` means `{ from = "app.py" }`.
     pub(super) fn entry_keys(
         &mut self,
         element: &Element,
@@ -109,7 +110,8 @@ impl SpecReader<'_> {
         (self.findings.len() == earlier).then_some(entry)
     }
 
-    /// Records why an entry could not be resolved, with a similar name if its file is missing.
+    /// Returns the value of `resolved`. If that is an error, this records it as a mistake at `element` and returns
+    /// `None`. If the entry names a missing local file, the mistake suggests a similar file name.
     pub(super) fn unless_refused<T>(
         &mut self,
         element: &Element,
@@ -124,7 +126,8 @@ impl SpecReader<'_> {
         resolved.map_err(refuse).ok()
     }
 
-    /// The child has `earlier` files already.
+    /// Turns one entry of the spec key `files` into the files or the archive that the child gets. `earlier` is the
+    /// number of files that the child already has.
     fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
         let from = entry.from.as_deref().unwrap_or_default();
         let to = entry.to.as_deref();
@@ -157,7 +160,8 @@ impl SpecReader<'_> {
         mistake.map_or(Ok(resolved), Err)
     }
 
-    /// Resolves an archive to a package. The archive is a local file, a URL, or pieces that the cluster already has.
+    /// Builds the description of an archive or image for the spec. The entry may name a local file, a URL, or the
+    /// checksums of pieces that were already uploaded to the cluster.
     pub(super) fn resolve_archive(
         &mut self,
         entry: &FileKeys,
@@ -222,7 +226,8 @@ fn without_checksum(from: &str) -> String {
     }
 }
 
-/// The path below the child's own folder. As with `cp`, a file keeps its name if `to` is written as a folder.
+/// The destination of a file or folder, relative to the child's own folder. As with `cp`, a file keeps its name if `to`
+/// is `.` or ends with a slash.
 fn target(from: &str, to: Option<&str>, is_folder: bool) -> String {
     let name = Path::new(from).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let Some(to) = to else { return name.into() };

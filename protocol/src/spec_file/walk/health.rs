@@ -80,7 +80,8 @@ impl SpecReader<'_> {
         Some(headers)
     }
 
-    /// The key that names the kind of check. `earlier` is the number of mistakes before this table was read.
+    /// Returns the one entry `exec`, `http`, `tcp` or `notify` of a check's table. If there is none or more than one,
+    /// this records a mistake. `earlier` is the number of mistakes before this table was read.
     fn only_check<'n>(
         &mut self,
         table: &Element,
@@ -96,7 +97,8 @@ impl SpecReader<'_> {
                     format!("both {} and {}: choose one way to tell that the child is {name}", first.key, second.key);
                 self.refuse(&second.key_span, what);
             }
-            // An unknown key probably stands in their place, and it is reported already.
+            // The table names no check, but already has a mistake. That is probably the misspelled check, so add no
+            // error.
             (None, _) if self.findings.len() > earlier => {}
             (None, _) => self.refuse(&table.span, format!("{name} has no check: add exec, http, tcp or notify")),
         }
@@ -122,6 +124,6 @@ impl SpecReader<'_> {
 }
 
 const EVERY: Duration = Duration::from_secs(10);
-/// A shorter default would restart services that are merely busy.
+/// The default timeout of a liveness check. A shorter one would restart services that are merely busy.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;

@@ -28,7 +28,8 @@ impl SpecReader<'_> {
         Some(items.iter().filter_map(|item| self.mount(item)).collect())
     }
 
-    /// A text is written as for Docker. Without a second path, the container has the same one as the node.
+    /// Reads a mount, either as a table or as Docker's `"/on/node:/in/container:ro"`. If only one path is given, it is
+    /// used both on the node and in the container.
     fn mount(&mut self, element: &Element) -> Option<Mount> {
         const EXPECTED: &str = "a text such as \"/srv/data:/data:ro\", or a table with from, to and read_only";
         let ElementValue::Text(text) = &element.value else {
@@ -48,7 +49,8 @@ impl SpecReader<'_> {
         Some(Mount { from: from.into(), to: to.into(), read_only: access == "ro" })
     }
 
-    /// Gives the image its mounts. If the child has no command, it gets that of the image.
+    /// Moves the child's `mounts` into its image. A child without `command` gets an empty one, which stands for the
+    /// image's default command.
     pub fn complete_image(&mut self, fields: TableEntries<'_>, MemberKeys { process, mounts, .. }: &mut MemberKeys) {
         if let Some(entry) = fields.entry("mounts").filter(|_| fields.get("image").is_none()) {
             self.refuse(&entry.key_span, "only a container has mounts: add image, or remove this key");

@@ -11,7 +11,8 @@ const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];
 /// The keys that mean nothing without `job` or `cron`.
 const OF_JOBS: [&str; 2] = ["timeout", "retries"];
 
-/// Whether only jobs have this key. Such a word in an inline table is more likely a wrong name than a misplaced key.
+/// Whether only jobs have this spec key, such as `timeout` or `retries`. Inside an inline table, such a key is reported
+/// as unknown, and not as a key of the child that is in the wrong place.
 pub(in crate::spec_file) fn is_job_key(name: &str) -> bool {
     OF_SCHEDULES.contains(&name) || OF_JOBS.contains(&name)
 }
@@ -22,7 +23,8 @@ impl SpecReader<'_> {
         let cron = fields.get("cron");
         let keys = std::mem::take(&mut member.job);
         let is_job = cron.is_some() || keys.job == Some(true);
-        // If a key had a mistake, it may be the missing `cron` or `job`. Then only that mistake is reported.
+        // Look for keys that lack their `cron` or `job` only if the child has no other mistake. That mistake may be a
+        // misspelled `cron` or `job`.
         let given = |names: &'static [&'static str]| {
             names.iter().filter(move |_| is_readable).filter_map(move |name| fields.entry(name))
         };

@@ -22,7 +22,7 @@ impl SpecReader<'_> {
         Some(items.iter().filter_map(|item| self.dependency(item)).collect())
     }
 
-    /// A single name means a sibling. The first slash of a path is optional, as on the command line.
+    /// Reads the path of a dependency. A name without a slash means a sibling. A path may omit its leading slash.
     fn dependency(&mut self, element: &Element) -> Option<Path> {
         let text = self.text(element, "a path such as \"/db/postgres\", or the id of a sibling")?;
         let path = match self.at.parent().filter(|_| !text.contains('/')) {
@@ -32,14 +32,15 @@ impl SpecReader<'_> {
         path.map_err(|error| self.refuse(&element.span, error.to_string())).ok()
     }
 
-    /// A path into the own tree follows that tree to its new name. `path` has no slash in front.
+    /// If the user renamed the tree and `path` points into it, this replaces the old tree name in `path` with the new
+    /// one. `path` has no leading slash.
     fn in_renamed_tree(&self, path: &str) -> String {
         let (tree, below) = path.split_at(path.find('/').unwrap_or(path.len()));
         let is_own = self.written_name.as_ref().is_some_and(|name| name.as_str() == tree);
         if is_own { format!("{}{below}", self.at.tree()) } else { path.into() }
     }
 
-    /// `true` stands for one spare worker.
+    /// Reads `update.extra`, the number of additional workers during a rolling update. `true` means 1.
     pub fn extra(&mut self, element: &Element) -> Option<u32> {
         match element.value {
             ElementValue::Boolean(has_one) => Some(has_one.into()),
@@ -47,7 +48,7 @@ impl SpecReader<'_> {
         }
     }
 
-    /// Adds the policies of the current member to those of the tree.
+    /// Records the keys `update`, `after` and `when_spent` of the current member in the tree's policies, by its path.
     pub fn collect_policies(&mut self, member: &MemberKeys) {
         let at = || self.at.clone();
         self.policies.update.extend(member.update.map(|policy| (at(), policy)));

@@ -11,7 +11,8 @@ use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 use crate::types::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown};
 use crate::types::spelling::is_one_typo_from;
 
-/// Specs may have variables with these names, because they became keys later.
+/// The spec keys that are also allowed as names of environment variables. Other spec keys inside `env` are reported as
+/// misplaced, unless their value is a string. These four became keys later, so older specs may use them there.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
 
 impl SpecReader<'_> {
@@ -30,11 +31,11 @@ impl SpecReader<'_> {
     pub fn command(&mut self, element: &Element) -> Option<Command> {
         let expected = "an array of texts such as [\"shop-web\", \"--port\", \"8080\"] (no shell is involved)";
         let mut words = self.texts(element, expected)?.into_iter().map(String::from);
-        // The validation of the whole spec refuses an empty program.
+        // An empty array gives an empty program name here. The later validation of the whole spec refuses that.
         Some(Command { program: words.next().unwrap_or_default(), args: words.collect() })
     }
 
-    /// Returns the variables with values, and those with files.
+    /// Reads `env` into two maps: the variables with literal values, and those whose values are read from files.
     pub fn environment(&mut self, element: &Element) -> Option<[BTreeMap<String, String>; 2]> {
         let fields = self.table(element, "a table of texts such as { GREETING = \"hello\" }")?;
         let mut environment = BTreeMap::new();
@@ -58,7 +59,8 @@ impl SpecReader<'_> {
 
     pub fn working_folder(&mut self, element: &Element) -> Option<String> {
         let path = self.string(element, "a text such as \"work\"")?;
-        // The node would create a relative folder of that literal name. An absolute path only gets a warning.
+        // Refuse a relative path such as `~/work`, because the node would create a folder that is literally named `~`.
+        // An absolute path with such a mistake only gets a warning.
         if let Some(why) = misleading_path(&path).filter(|_| !path.starts_with('/')) {
             self.refuse(&element.span, why);
         }
@@ -91,8 +93,8 @@ impl SpecReader<'_> {
         let text = self.text(element, expected)?;
         let signal = Signal::named(text);
         if signal.is_none() {
-            // All signal names are similar, and a similar name is another signal. So only a single typo gets a
-            // suggestion.
+            // Suggest a signal name only if it is one typo away. Signal names resemble each other, so a looser match
+            // could suggest a signal with another meaning.
             self.unknown_word(element, text, Signal::names().filter(|name| is_one_typo_from(text, name)), expected);
         }
         signal

@@ -7,13 +7,14 @@ use crate::spec_file::cron::{BadCron, CronTimes};
 use crate::types::spec::{MAX_SCHEDULES, ScheduleSpec};
 
 impl SpecReader<'_> {
-    /// Adds the schedules of the current member to the policies of the tree. A single one needs no array.
+    /// Reads `mailbox.schedule` of the current member into the tree's policies. The value is one table, or an array of
+    /// them.
     pub fn collect_schedules(&mut self, element: &Element) {
         let items = match &element.value {
             ElementValue::Array(items) => &items[..],
             _ => std::slice::from_ref(element),
         };
-        // One more than the limit is enough to have the tree refused.
+        // Read at most one schedule more than is allowed. That is enough for the later validation to refuse the spec.
         let schedules: Vec<_> = items.iter().take(MAX_SCHEDULES + 1).filter_map(|item| self.schedule(item)).collect();
         if !schedules.is_empty() {
             self.policies.schedules.insert(self.at.clone(), schedules);

@@ -20,7 +20,7 @@ impl SpecReader<'_> {
         Some(Box::new(OnDemand::Template(parameters)))
     }
 
-    /// Makes a child with `max_children` a template.
+    /// Makes a child with `max_children` a template, from which children are started on demand.
     pub fn complete_template(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys) {
         if fields.get("max_children").is_some() {
             member.count = member.max_children.or(Some(1));
@@ -38,7 +38,7 @@ impl SpecReader<'_> {
         }
     }
 
-    /// A number, or `"every_node"` with any separator and in any case.
+    /// Reads `count`, which is a number or `"every_node"`. Spellings such as `"Every-Node"` are accepted too.
     pub fn count(&mut self, element: &Element, member: &mut MemberKeys) {
         let (ElementValue::Text(word), None) = (&element.value, self.number(element)) else {
             member.count = self.integer(element, 0..=u32::MAX);

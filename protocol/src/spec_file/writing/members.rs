@@ -165,7 +165,8 @@ fn process(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
 }
 
 fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
-    // A new field does not compile here until it is written.
+    // The pattern lists every field without `..`. A new field of `ProcessSpec` thus causes a compile error here, as a
+    // reminder to add it to the generated spec file.
     let ProcessSpec {
         command: program,
         env,

@@ -1,4 +1,4 @@
-//! The feature that introduced each kind of call, change and observation.
+//! Finds the oldest version of Pando's state machine that supports a client's request or a node's report.
 
 use std::fmt;
 
@@ -13,7 +13,8 @@ use crate::types::rejection::Rejection;
 use crate::types::session::Observation;
 use crate::types::token::{TokenChange, TokenRole};
 
-/// The feature that introduced this kind of change. It is `None` if every version knows the change.
+/// The name and minimum version of the feature that this kind of change needs. It is `None` if all versions of Pando
+/// support the change.
 pub fn of_change(change: &Change) -> Option<Feature> {
     let (since, name) = match change {
         Change::Send { messages, .. } | Change::SendLater { messages, .. }
@@ -61,7 +62,8 @@ pub fn of_change(change: &Change) -> Option<Feature> {
     Some(Feature { since, name })
 }
 
-/// The feature that introduced this kind of observation. It is `None` if every version knows the observation.
+/// The name and minimum version of the feature that this kind of report from a node needs. It is `None` if all versions
+/// of Pando support the report.
 pub fn of_observation(observation: &Observation) -> Option<Feature> {
     let (since, name) = match observation {
         Observation::Started { .. }
@@ -85,7 +87,8 @@ fn needs_keys(result: &Settlement) -> bool {
     matches!(result.word, Word::DoneWith(_) | Word::RetryAfter { .. })
 }
 
-/// The feature that introduced this kind of query. It is `None` if nodes of every version can answer the query.
+/// The name and minimum version of the feature that this kind of query needs. It is `None` if nodes of all versions can
+/// answer the query.
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
@@ -106,7 +109,8 @@ fn of_query(query: &Query) -> Option<Feature> {
     Some(Feature { since, name })
 }
 
-/// The newest feature of a call, if no node of protocol version 1 knows it.
+/// Returns the newest feature that a call uses, if that feature is too new for nodes that speak only version 1 of the
+/// network protocol. Returns `None` if such nodes can handle the call.
 pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
     let kind = match call {
@@ -124,7 +128,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
 }
 
 impl Feature {
-    /// The refusal of a request that would have to pass through a node of protocol version 1.
+    /// The error for a request that uses this feature, if `node` is too old to handle or forward it.
     pub fn refused_by(self, node: impl fmt::Display) -> Rejection {
         let Self { since, name } = self;
         let why = format!("{name} needs version {since} of the rules, but node {node} is too old for that: upgrade it");

@@ -1,4 +1,5 @@
-//! The appendix of a body of version 2. It holds the added fields that do not have their default value.
+//! The appendix, which follows an encoded value. It holds the fields that later releases added to a struct, if they
+//! differ from their default. A body with an appendix has the version byte 2.
 //!
 //! ```text
 //!   body    = 2 | value as in version 1 | column… | length of the columns (u32, little endian)
@@ -15,11 +16,12 @@ use serde::de::Error;
 use super::table::{self as added, Field, FieldKind};
 use super::{CodecError, EXTENDED_VERSION, LENGTH_BYTES, VERSION, config};
 
-/// The appendix of a value that is being written.
+/// Collects the fields that later releases added, while a value is encoded. They are written after the value.
 #[derive(Default)]
 pub(super) struct NewAppendix(Vec<FieldColumn<Vec<u8>>>);
 
-/// The appendix of a value that is being read. It has only the fields that this build knows.
+/// The fields that later releases added, which follow a value that is being decoded. Fields that are newer than this
+/// build are left out.
 #[derive(Default)]
 pub(super) struct Appendix<'de>(Vec<FieldColumn<&'de [u8]>>);
 
@@ -31,7 +33,8 @@ struct FieldColumn<Cells> {
 }
 
 impl NewAppendix {
-    /// Records the next occurrence of a field. `body` is `None` for the default value.
+    /// Records the next occurrence of a field in the value, such as in the next element of a list. `body` is the
+    /// encoded field, or `None` if the field has its default, which is counted but not stored.
     pub(super) fn push(&mut self, field: Field, body: Option<&[u8]>) -> Result<(), EncodeError> {
         let at = self.0.binary_search_by_key(&field.number, |column| column.field.number).unwrap_or_else(|at| {
             self.0.insert(at, FieldColumn { field, occurred: 0, cells: Vec::new() });
@@ -44,7 +47,8 @@ impl NewAppendix {
         put((column.occurred - 1, body), &mut column.cells)
     }
 
-    /// Appends the bytes that follow the value, and returns their number. There are none if all added fields have their default value.
+    /// Writes the appendix to `bytes`, and returns its length. Nothing is written if all collected fields have their
+    /// default value.
     pub(super) fn append_to(self, bytes: &mut Vec<u8>) -> Result<usize, EncodeError> {
         let start = bytes.len();
         for FieldColumn { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
@@ -87,7 +91,8 @@ impl<'de> Appendix<'de> {
         Ok((value, Self(columns)))
     }
 
-    /// The body of the next occurrence of a field. It is `None` for the default value.
+    /// Returns the encoded value for the next occurrence of the field `number`, such as in the next element of a list.
+    /// Returns `None` if that occurrence has the default value.
     pub(super) fn next(&mut self, number: usize) -> Result<Option<&'de [u8]>, DecodeError> {
         let is_wanted =
             |column: &&mut FieldColumn<&[u8]>| column.field.number as usize == number && !column.cells.is_empty();
@@ -107,7 +112,7 @@ impl<'de> Appendix<'de> {
         self.0.iter().filter(|column| !column.cells.is_empty()).map(|column| column.field)
     }
 
-    /// Checks that each cell belonged to an occurrence.
+    /// Fails if the appendix has data left over that no field of the decoded value has read.
     pub(super) fn finish(&self) -> Result<(), DecodeError> {
         let unused =
             |field: Field| DecodeError::custom(format_args!("added field {} belongs to nothing", field.number));

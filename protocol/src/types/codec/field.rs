@@ -1,4 +1,5 @@
-//! How a row of the table marks a field as added, so that the codec stores it in the appendix.
+//! The serde support for fields that later releases added to a struct. The codec stores such a field in an appendix
+//! after the value, so that the encoding of the older fields stays the same.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -9,18 +10,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// A capability that older builds do not know. Features are ordered by their version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Feature {
-    /// The version of the rules that introduced the feature.
+    /// The version of the replicated state machine (the rules) that introduced the feature.
     pub since: u32,
     /// The name of the feature in error messages.
     pub name: &'static str,
 }
 
-/// What happens to a field if the reader is too old for it.
+/// What happens to a newer field if the receiver is too old to know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldKind {
-    /// The field only informs, so it is left out.
+    /// The field is only informational, so an older receiver gets the value without it.
     Detail,
-    /// The field asks for something, so the whole request is refused.
+    /// The field changes what a request does. If the receiver is too old for it, the whole request is refused.
     Demand,
 }
 
@@ -35,10 +36,12 @@ pub struct Field {
     pub feature: Feature,
 }
 
-/// The type name by which the codec recognizes an added field. No Rust type can have this name.
+/// A fake type name that is passed through serde. It tells the codec that a field was added in a later release, and
+/// belongs in the appendix after the value. No Rust type can have this name.
 pub(crate) const MARK: &str = "+";
 
-/// Makes a type for `#[serde(with)]` from each row, and the function that finds a row by its number.
+/// Expands the table of fields that later releases added. Each entry becomes a type to name in `#[serde(with)]`. The
+/// macro also generates the function `field`, which looks up an entry by its number.
 macro_rules! fields {
     ($($number:literal $row:ident: $kind:ident since $since:literal, $name:literal;)*) => {
         $(
@@ -67,7 +70,7 @@ macro_rules! fields {
             }
         )*
 
-        /// The row with this number. It is `None` if the field is newer than this build.
+        /// Looks up an added field by its number. Returns `None` if the field is newer than this build.
         #[deny(unreachable_patterns, reason = "two rows must not share a number")]
         pub fn field(number: u32) -> Option<Field> {
             let (kind, since, name) = match number {
@@ -81,7 +84,8 @@ macro_rules! fields {
 pub(super) use fields;
 
 impl Field {
-    /// Formats with named fields, such as JSON, get the plain value. The codec also gets the number of the row.
+    /// Serializes a field that a later release added. Formats such as JSON get the plain value. The binary codec also
+    /// gets the field's `number`, passed as the variant index of a fake enum.
     pub(super) fn write<T, S>(number: u32, value: &T, to: S) -> Result<S::Ok, S::Error>
     where
         T: Serialize + Default + PartialEq,
@@ -96,7 +100,8 @@ impl Field {
         }
     }
 
-    /// The number of the row takes the place of a length, which is the only number that serde passes to a reader.
+    /// Deserializes a field that a later release added. The binary codec needs the field's `number` to find its value.
+    /// Serde has no parameter for that, so the number is passed as the length of a fake tuple struct.
     pub(super) fn read<'de, T, D>(number: u32, from: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de> + Default,

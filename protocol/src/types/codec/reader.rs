@@ -17,12 +17,14 @@ use serde::de::{
 use super::appendix::Appendix;
 use super::table::MARK;
 
-/// Each element counts this many times its size. A growing vector also holds its old buffer, and the leaves of a B-tree
-/// may be half empty.
+/// The memory estimate counts each element of a container as this many times its size. This allows for overhead: a
+/// growing vector briefly holds two buffers, and the leaves of a B-tree may be half empty.
 const GROWTH: usize = 3;
-/// The first element counts as this many, because a B-tree leaf or a new vector allocates several slots at once.
+/// The memory estimate counts the first element of a container as this many elements, because a B-tree or a vector
+/// allocates several slots at once.
 const FIRST: usize = 16;
-/// The overhead of a text. It may become a name or a path, which is copied into a reference-counted allocation.
+/// The bytes that the memory estimate adds for each string. A string may become a name or a path, whose `Arc` needs
+/// space for its reference counts.
 const TEXT: usize = 32;
 
 /// Reads a value from the front of `bytes`, and returns it with the number of bytes that were used. The value may take
@@ -48,7 +50,8 @@ struct Source<'de, C: Config> {
     appendix: Appendix<'de>,
     /// The bytes that the value may still allocate on the heap.
     memory: usize,
-    /// The inline size that the parent has for the next value. A larger value must be boxed.
+    /// The bytes that the enclosing field or element has for the next value. If the value's type is larger, it must be
+    /// behind a pointer such as `Box`, so it counts as heap memory.
     slot: usize,
 }
 
@@ -68,7 +71,8 @@ impl<'de, C: Config> Source<'de, C> {
         }
     }
 
-    /// Counts the memory of a value that is larger than its inline slot, and is therefore boxed.
+    /// Subtracts the size of `V` from the memory budget if `V` is larger than the field that holds it. Such a value
+    /// must be on the heap, as in a `Box`.
     fn charge_boxed<V>(&mut self) -> Result<(), DecodeError> {
         if size_of::<V>() > self.slot { self.charge(size_of::<V>()) } else { Ok(()) }
     }
@@ -95,7 +99,8 @@ impl<'de, C: Config> Source<'de, C> {
         seed.deserialize(self)
     }
 
-    /// Reads an added field from the appendix. Its memory counts toward that of the whole value.
+    /// Reads a field that a later release added, from the appendix that follows the encoded value. The field shares the
+    /// memory budget of the whole value.
     fn added<V: Visitor<'de>>(&mut self, number: usize, visitor: V) -> Result<V::Value, DecodeError> {
         let Some(body) = self.appendix.next(number)? else { return visitor.visit_none() };
         let (bytes, appendix) = Appendix::split(body).map_err(DecodeError::custom)?;
@@ -116,7 +121,7 @@ impl<'de, C: Config> Source<'de, C> {
     }
 }
 
-/// Forwards the types that take no memory of their own.
+/// Generates the `deserialize_*` methods for primitive types, which allocate nothing.
 macro_rules! plain {
     ($($method:ident $visit:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {

@@ -1,5 +1,5 @@
-//! The table of features: every field, spec key and command that was added, and the version of the rules that
-//! introduced it.
+//! The table of the fields, spec keys and commands that later releases added. Each entry names the version of the
+//! rules, Pando's replicated state machine, that introduced it.
 //!
 //! To add a field to a struct that is sent or stored, give it a row here and name that row at the field:
 //!
@@ -8,9 +8,9 @@
 //!   pub nice: i8,
 //! ```
 //!
-//! Data without the field gives it the default value of its type. The codec, the version check before the log and the
-//! placement of children all read this table, so nothing else has to check versions. A row serves one field. Its number
-//! and the type of its field never change after a release.
+//! Older data without the field decodes to the default value of the field's type. The codec, the check of commands
+//! before they enter the Raft log, and the placement of children all read this table. No other code has to check
+//! versions. Each row belongs to one field. After a release, the row's number and the field's type must never change.
 
 pub(crate) use super::field::MARK;
 use super::field::fields;
@@ -184,16 +184,17 @@ fields! {
     433 ExcusedDependencies: Detail since 7, "the dependencies that an old version does not wait for";
 }
 
-/// The command with which the leader records the version of a node.
+/// The Raft command with which the leader records the version that a node supports.
 pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
 
-/// The command that grants a session and records the version of its node at once.
+/// The Raft command that grants a session to a node and also records that node's version.
 pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a session with the version of its node" };
 
 /// The requests and commands about scheduled messages.
 pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
 
-/// The feature that records the times that pass while a schedule cannot be planned.
+/// While the next time of a cron schedule cannot be computed, the cluster remembers which times are not handled yet.
+/// Older versions skip those times.
 pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
 
 /// The command that gives a cluster its id.
@@ -203,30 +204,31 @@ pub const CLUSTER_ID: Feature = Feature { since: 7, name: "giving the cluster an
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
 /// The requests that move the files of a spec.
 pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
-/// The request with which a node restarts with its installed program.
+/// The request that tells a node to restart with the `pando-node` program that is now installed.
 pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
 
-/// The part of [`NODE_KNOWS`] that records which limits the node can enforce.
+/// The field of the [`NODE_KNOWS`] command that records which resource limits a node can enforce.
 pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
 
-/// The routes that the leader sends to the nodes, and the questions about ports.
+/// The routing tables for service addresses, which the leader sends to the nodes, and the queries for a child's ports.
 pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
 
-/// The command with which a new leader restarts the waits of `stop_after`.
+/// The Raft command with which a new leader restarts the `stop_after` countdown of each child on an unreachable node.
 pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
 /// The command that ends a session and records how long its lease was not renewed.
 pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
 
-/// The routes that also list the allowed clients of each service.
+/// The newer routing tables for service addresses, which also list the clients that may connect to each service.
 pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a service" };
 
 /// The call behind `pando reload`.
 pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
 
-/// The requests about keys, and the results of workers with state, follow-ups or a retry delay.
+/// The requests about message keys, and the worker results that change a key's state, send further messages or choose a
+/// retry delay.
 pub const KEYS: Feature = Feature { since: 7, name: "using keys, state, follow-ups, expiries or chosen retry delays" };
 
-/// The requests about moves, and about the specs and deploys of a tree.
+/// The requests that move children between nodes, or that show the spec or the deployment progress of a tree.
 pub const DEPLOYING: Feature = Feature { since: 7, name: "moving children in turn, or showing a spec" };
 
 /// The requests about revoked certificates, and the tokens of operators.

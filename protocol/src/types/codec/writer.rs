@@ -1,4 +1,4 @@
-//! Writes bincode, and diverts added fields into the appendix.
+//! Encodes values as bincode. Fields that later releases added are moved into an appendix after the value.
 
 use bincode::Encode;
 use bincode::enc::write::{SizeWriter, Writer};
@@ -9,12 +9,14 @@ use super::appendix::NewAppendix;
 use super::table::{self as added, Feature, Field, FieldKind, MARK};
 use super::{EXTENDED_VERSION, VERSION, config};
 
-/// Appends the body of `value` to `bytes`, without the details that are newer than `rules`. Returns its newest demand.
+/// Appends the encoding of `value` to `bytes`, without the informational fields that are newer than version `rules`.
+/// Returns the newest feature that a receiver must support to accept the remaining fields.
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {
     write_body(bytes, &|sink| value.serialize(sink), rules)
 }
 
-/// Writes a value of any type. The functions that take this exist only once in a program, and not once for each type.
+/// A closure that serializes some value. It hides the value's type, so that the functions that take it are compiled
+/// once, and not once for each type.
 type WriteValue<'a> = &'a dyn Fn(&mut BodyWriter<Appending<'_>>) -> Written;
 
 fn write_body(bytes: &mut Vec<u8>, value: WriteValue<'_>, rules: u32) -> Written<Option<Feature>> {
@@ -60,7 +62,8 @@ impl Writer for Appending<'_> {
 struct BodyWriter<W> {
     out: W,
     appendix: NewAppendix,
-    /// Whether the appendix counts fields with their default value. If not, it cannot be written.
+    /// Whether added fields that have their default value are counted. The appendix needs these counts to say which
+    /// occurrence of a field has a value, so turn this off only if the output is discarded.
     counts_defaults: bool,
     rules: u32,
     demand: Option<Feature>,
@@ -194,7 +197,8 @@ impl<W: Writer> Serializer for &mut BodyWriter<W> {
     }
 }
 
-/// The parts of a compound value follow each other without names or separators.
+/// Implements serde's traits for sequences, maps, tuples and structs. Their elements are written one after another,
+/// without names or separators.
 macro_rules! compounds {
     ($($compound:ident { $($method:ident($($name:ty)?))+ })*) => {$(
         impl<W: Writer> ser::$compound for &mut BodyWriter<W> {

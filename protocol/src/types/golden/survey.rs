@@ -19,12 +19,12 @@ pub(super) struct Survey {
     /// The indices of the variants that occurred in each enum. The key includes the variant names, because two enums
     /// may have the same name.
     enums: BTreeMap<(&'static str, &'static [&'static str]), BTreeSet<u32>>,
-    /// For the position of each option and container, whether any sample had content there.
+    /// For each optional or container field, such as `Struct.field`, whether it was non-empty in any sample.
     filled: BTreeMap<String, bool>,
 }
 
 impl Survey {
-    /// Reads a value from all of `bytes`, and notes what it holds.
+    /// Decodes a value from all of `bytes`, and records which enum variants and non-empty fields it has.
     pub(super) fn read<T: DeserializeOwned>(&mut self, name: &str, bytes: &[u8]) -> Result<T, String> {
         let mut reader = Surveyor { survey: self, rest: bytes, place: name.to_owned() };
         let value = T::deserialize(&mut reader).map_err(|error| format!("{}: {error}", reader.place))?;
@@ -242,7 +242,7 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
         visitor.visit_enum(Variant { reader: self, name, variants })
     }
 
-    // No type that is sent or stored uses these. A type that starts to use one gets the error below.
+    // No type that is sent or stored needs these methods, so they all fail with the error of `deserialize_any`.
     serde::forward_to_deserialize_any! { f32 f64 char identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
