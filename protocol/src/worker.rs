@@ -8,8 +8,8 @@
 //!
 //! A child has a socket if its spec has a `mailbox`. Both sides ignore unknown fields.
 //!
-//! [`ToWorker`] and [`FromWorker`] are the lines, and [`Worker`] is the worker's side of the connection. Most programs need
-//! only [`serve`], and [`TestMessage`] for their tests.
+//! [`ToWorker`] and [`FromWorker`] are the JSON lines in each direction, and [`Worker`] is the worker's side of the
+//! connection. Most programs need only [`serve`], and [`TestMessage`] for their tests.
 
 pub(crate) mod child;
 mod client;
@@ -34,14 +34,15 @@ pub use wire::{Delivery, FromWorker, Message, MessageDetails, ToWorker};
 use crate::types::mail::MAX_PAYLOAD;
 use crate::types::mail::effects::{MAX_EFFECTS, MAX_STATE};
 
-/// The most bytes in a line from a worker. The largest effects fit with the other fields, even if JSON escapes every
-/// byte.
+/// The most bytes in a JSON line from a worker. It leaves room for the largest reply, state and follow-up messages,
+/// even if JSON escapes each of their bytes as six.
 pub const MAX_LINE: usize = MAX_EFFECTS * 6 + (64 << 10);
-/// The most bytes in a line to a worker. A text of control characters grows sixfold in JSON.
+/// The most bytes in a JSON line to a worker. It leaves room for the largest payload and state, even if JSON escapes
+/// each of their bytes as six.
 pub const MAX_LINE_TO_WORKER: usize = (MAX_PAYLOAD + MAX_STATE) * 6 + (256 << 10);
 /// The most invalid lines that a worker may send in a row.
 pub const NONSENSE_IN_A_ROW: u32 = 10;
 /// The most invalid lines that a worker may send in one run.
 pub const NONSENSE_IN_A_RUN: u32 = 100;
-/// The time from a worker's start to its `ready` line, unless its spec has another readiness check.
+/// The time limit from a worker's start until it reports `ready`, unless its spec has another readiness check.
 pub const READY_WITHIN: Duration = Duration::from_secs(10);

@@ -26,20 +26,25 @@ pub use crate::types::view::settled::Settled;
 
 /// The current version of the protocol, as the ALPN of a connection.
 pub const ALPN: &[u8] = b"pando/2";
-/// The previous version of the protocol. Its bodies have no added fields.
+/// The previous version of the protocol, as an ALPN. Its messages lack all fields that were added after the first
+/// release.
 pub const PREVIOUS_ALPN: &[u8] = b"pando/1";
-/// The versions that this build speaks, the preferred one first. Any other is refused before a byte of it is read.
+/// The protocol versions that this build supports, the preferred one first. A connection with any other version is
+/// refused before its data is read.
 pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 
-/// The ALPNs that a node accepts on QUIC, its own first. It accepts foreign versions only to name both versions when it
-/// closes the connection, which a failed handshake could not do. A version beyond this list still fails in the
+/// The ALPNs that a node accepts in a QUIC handshake, with the versions that it supports first.
+///
+/// The list also has unsupported versions. A node accepts those only to close the connection with an error that names
+/// the versions of both sides, which a failed handshake could not do. A version beyond this list fails in the
 /// handshake.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
     SPOKEN.into_iter().map(Vec::from).chain(others.filter(|other| !SPOKEN.contains(&other.as_slice()))).collect()
 }
 
-/// The number of protocol versions that get an explanation. Each one costs a comparison in every handshake.
+/// The highest version `pando/N` for which a node completes the handshake, so that it can explain a version mismatch.
+/// Each accepted version costs a comparison in every handshake.
 const VERSIONS_TO_ANSWER: u8 = 64;
 
 /// The first byte on every stream of a connection.
@@ -48,8 +53,8 @@ const VERSIONS_TO_ANSWER: u8 = 64;
 pub enum Channel {
     /// A client's request: one [`Call`].
     Client = 1,
-    /// A runner's session, with [`crate::session::RunnerWord`]s one way and [`crate::session::LeaderWord`]s the other.
-    /// Beats and messages for workers have their own channels.
+    /// The session between a node and the cluster. The node sends [`crate::session::RunnerWord`]s, and receives
+    /// [`crate::session::LeaderWord`]s. Lease renewals and messages for workers have their own channels.
     Session = 2,
     /// One stream of Raft's appends.
     RaftAppend = 3,
@@ -57,9 +62,9 @@ pub enum Channel {
     RaftCall = 4,
     /// One request between nodes.
     Peer = 5,
-    /// A runner's beats, and their answers.
+    /// A node's heartbeats, which renew its lease, and their answers.
     Lease = 6,
-    /// Messages for the workers of a runner.
+    /// Messages for the workers on a node.
     Mail = 7,
     /// One request for the web page, which `pando dashboard` passes on.
     Page = 8,
@@ -85,8 +90,8 @@ impl Channel {
         .find(|channel| *channel as u8 == byte)
     }
 
-    /// The send priority of the channel's streams. A higher rank goes first, because a beat that waited behind messages
-    /// could cost a lease.
+    /// The send priority of the channel's streams. A higher rank goes first. Heartbeats rank highest, because a node
+    /// could lose its lease if they waited behind messages for workers.
     pub fn rank(self) -> i32 {
         match self {
             Self::Lease => 1,
@@ -114,8 +119,8 @@ pub enum Call {
         /// How fresh the answer must be.
         freshness: Freshness,
     },
-    /// Sends a signal to the process that runs at `path`. This does not enter the Raft log, so an exit that follows
-    /// counts like any other exit of the process.
+    /// Sends a signal to the process that runs at `path`. The request does not enter the Raft log, so the supervisor
+    /// does not know about it. If the process then exits, that counts like any other exit, for example as a crash.
     Kill {
         /// The child.
         path: Path,
@@ -216,7 +221,7 @@ pub struct MembersChanged {
 }
 
 impl Call {
-    /// The writes of this call. Code that reads a call uses this, and need not tell one write from several.
+    /// The writes in this call: one for [`Self::Write`], all of them for [`Self::Writes`], and none for other calls.
     pub fn writes(&self) -> &[Write] {
         match self {
             Self::Write(write) => std::slice::from_ref(write),
@@ -230,13 +235,15 @@ impl Call {
         matches!(self, Self::Events { .. } | Self::Logs { .. } | Self::Backup | Self::StaleBackup)
     }
 
-    /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
+    /// Whether the call may change something in the cluster. If the answer to such a call is lost, the client cannot
+    /// know whether it took effect.
     pub fn has_effect(&self) -> bool {
         !self.is_stream() && !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Task(_))
     }
 
-    /// Whether another node may give a better answer. That is so if this node found no leader, or could not confirm its
-    /// view for a linearizable read. The call had no effect then, so it is safe to repeat.
+    /// Whether it is worth repeating this call on another node, given the `answer` of the first node. That is so if the
+    /// first node found no leader, or answered a linearizable read from state that no leader confirmed. In both cases
+    /// the call had no effect, so repeating it is safe.
     pub fn may_be_answered_better(&self, answer: &Answer) -> bool {
         match (self, answer) {
             (_, Err(Rejection::NoLeader { .. })) => true,
@@ -246,8 +253,8 @@ impl Call {
     }
 }
 
-/// Chooses between two answers of nodes that found no leader. A result beats an error, and a fresher view beats an
-/// older one. Otherwise the first answer wins.
+/// Chooses the better of two answers to the same call, from nodes that both found no leader. A result beats an error,
+/// and a result from fresher state beats one from older state. Otherwise the first answer wins.
 pub fn better(first: Answer, second: Answer) -> Answer {
     match (&first, &second) {
         (Err(_), Ok(_)) => second,

@@ -1,4 +1,5 @@
-//! Children that start on request: the children of a template, and tasks. See `docs/on-demand.md`.
+//! Children that start on request: dynamic children, which are spawned from a template in the spec, and one-off tasks.
+//! See `docs/on-demand.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,8 @@ pub use crate::types::spec::on_demand::{
     MAX_EVERY_NODE, MAX_PARAMETERS, MAX_SPAWNED, MAX_VALUE_BYTES, MIN_ABANDON_AFTER, OnDemand, Parameters,
 };
 
-/// How long a task outlives its client by default. This covers elections and short network failures.
+/// How long a one-off task keeps running by default after its client stops renewing it. This is long enough to survive
+/// elections and short network failures.
 pub const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
 /// The values that one child was spawned with.
@@ -19,11 +21,12 @@ pub type ParameterValues = BTreeMap<String, String>;
 /// A request about a spawned child or a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnDemandChange {
-    /// Adds a child to the template above it. Nothing changes if the child exists with the same values.
+    /// Spawns a dynamic child at this path. The parent of the path is the template that describes such children.
+    /// Nothing changes if the child already exists with the same parameter values.
     Spawn(Path, ParameterValues),
     /// Stops a spawned child and forgets it. Nothing changes if it is gone already.
     Despawn(Path),
-    /// Says that the client of a task is still there.
+    /// Reports that the client of a one-off task is still there, so that the cluster does not delete the task.
     RenewTask(TreeName),
 }
 

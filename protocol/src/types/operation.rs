@@ -1,7 +1,8 @@
 //! What a change means, whichever form it has on the wire.
 //!
-//! Format version 1 has two variants of [`Change`] for some operations, because it could not add a field. Released clients and
-//! logs use both. Only this file and the table of features tell them apart.
+//! Some operations have two variants in [`Change`], such as `Apply` and `ApplyLeaving`, because the first wire format
+//! could not add a field to a variant. Released clients and stored logs use both variants. This module maps them to one
+//! [`Operation`], so only it and the codec's table of features need to tell them apart.
 
 use crate::types::backup::RestoreStep;
 use crate::types::deploy::PlannedChange;
@@ -47,17 +48,20 @@ pub enum Operation<'a> {
 }
 
 impl Change {
-    /// Applies a spec, with the oldest variant that can express the request.
+    /// The change that applies a spec. It uses the oldest variant that can express the request, so that older nodes
+    /// understand it.
     pub fn apply(spec: TreeSpec, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse { Self::Apply(spec) } else { Self::ApplyLeaving(spec, leftover) }
     }
 
-    /// Deletes a tree, with the oldest variant that can express the request.
+    /// The change that deletes a tree. It uses the oldest variant that can express the request, so that older nodes
+    /// understand it.
     pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
     }
 
-    /// Sends messages now or later without asking for a reply, with the oldest variant that can express the request.
+    /// The change that sends messages now or later, without asking for a reply. It uses the oldest variant that can
+    /// express the request, so that older nodes understand it.
     pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
         match when {
             _ if messages.iter().any(NewMessage::has_key_or_expiry) => {
@@ -68,7 +72,8 @@ impl Change {
         }
     }
 
-    /// Sends one message and has its reply stored for `by`, with the oldest variant that can express the request.
+    /// The change that sends one message and stores its reply for the client `by`. It uses the oldest variant that can
+    /// express the request, so that older nodes understand it.
     pub fn ask(to: Path, message: NewMessage, by: NodeName) -> Self {
         if message.has_key_or_expiry() {
             return Self::SendWith(Box::new(Sending { asks: Some(by), ..Sending::new(to, vec![message]) }));

@@ -1,6 +1,7 @@
 //! Large files, whole folders, archives and container images. See `docs/files.md` and `docs/containers.md`.
 //!
-//! Each is one stream of bytes that is cut into pieces. The pieces are stored and fetched like the small files of a spec.
+//! Each such package is one stream of bytes that is cut into pieces. The pieces are stored and fetched like the small
+//! files of a spec.
 
 use std::io::{self, Read};
 
@@ -10,9 +11,10 @@ use crate::types::checksum::Checksum;
 
 /// The most bytes in the files of one entry of `files`, or in an image.
 pub const MAX_PACKAGE_BYTES: u64 = 1 << 30;
-/// The most files in one entry of `files`. It may have as many folders.
+/// The most files in one entry of the spec key `files`. The same limit applies separately to its folders.
 pub const MAX_PACKAGE_FILES: usize = 100_000;
-/// The most pieces of one child. Its node gets their checksums with each run. A piece has 1 to 2 MiB.
+/// The most pieces in all packages of one child. Packages are cut into pieces of 1 to 2 MiB. The number is limited
+/// because the child's node receives the checksum of every piece with each run.
 pub const MAX_CHILD_PIECES: usize = 2_560;
 /// The most entries in `mounts`.
 pub const MAX_MOUNTS: usize = 64;
@@ -29,7 +31,8 @@ pub struct Package {
     pub kind: PackageKind,
     /// The pieces of the stream, in order.
     pub pieces: Box<[Checksum]>,
-    /// The URL from which nodes download the only piece. If this is `None`, the voters store the pieces.
+    /// The URL from which nodes download the package, which then consists of a single piece. If this is `None`, the
+    /// voters store the pieces.
     pub url: Option<String>,
 }
 

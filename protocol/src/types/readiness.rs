@@ -6,7 +6,8 @@ use crate::types::deploy::Deployment;
 use crate::types::ids::Path;
 use crate::types::view::settled::Settled;
 
-/// A tree must stay whole for this long. A child without a probe that crashes at once is ready for an instant, again and again.
+/// How long all children must stay ready before a wait succeeds. A child without a readiness check counts as ready as
+/// soon as it starts, so a child in a crash loop would otherwise end the wait.
 const HOLD: Duration = Duration::from_millis(500);
 
 /// Decides from repeated polls of one path whether a wait for its children is over.
@@ -39,7 +40,8 @@ impl ReadinessWatch {
         format!("{} to be whole", self.path)
     }
 
-    /// Evaluates a poll that was made `at` this time after the wait began.
+    /// Decides whether the wait is over, given the result of one poll. `at` is the time from the start of the wait to
+    /// that poll.
     pub fn judge(&mut self, at: Duration, settled: &Settled) -> ReadinessVerdict {
         let path = &self.path;
         let tree = self.path.tree();
@@ -72,14 +74,17 @@ pub struct DeployWatch {
 }
 
 impl DeployWatch {
-    /// Begins a wait of at most `limit` for the spec with this fingerprint. Without one, the first poll determines the
-    /// spec. The tree must stay whole for `healthy_for`, or for half of `limit` if that is less.
+    /// Begins to wait for the deployment of the spec with this fingerprint, for at most `limit`. Without a fingerprint,
+    /// it waits for the spec that the first poll reports.
+    ///
+    /// All children must stay ready for `healthy_for`, or for half of `limit` if that is less.
     pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {
         let readiness = ReadinessWatch { path: root, hold: HOLD.max(healthy_for).min(limit / 2), whole_since: None };
         Self { readiness, fingerprint, crashes: None }
     }
 
-    /// Evaluates a poll that was made `at` this time after the wait began.
+    /// Decides whether the deployment is over, given the result of one poll. `at` is the time from the start of the
+    /// wait to that poll.
     pub fn judge(&mut self, at: Duration, deployment: &Deployment) -> ReadinessVerdict {
         let Deployment { settled, spec, fingerprint, failure, crashes, .. } = deployment;
         let root = self.readiness.path.clone();
@@ -93,7 +98,8 @@ impl DeployWatch {
         if let Some(failure) = failure.as_ref().filter(|_| settled.reverted.is_none() && settled.failed.is_none()) {
             return ReadinessVerdict::Hopeless(failure.clone());
         }
-        // A crash and its restart can both happen between two polls.
+        // A child can crash and be ready again between two polls. So if the number of crashes has changed, the time for
+        // which the tree must stay whole starts again.
         if self.crashes.replace(*crashes).is_some_and(|earlier| earlier != *crashes) {
             self.readiness.whole_since = None;
         }

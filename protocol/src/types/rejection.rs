@@ -53,12 +53,12 @@ pub enum Rejection {
     /// A limit of the cluster is reached.
     #[error("{what}: at most {limit} are allowed")]
     TooMany {
-        /// The things that would exceed the limit, with their number.
+        /// A description of what there would be too many of, including the number.
         what: String,
         /// The limit.
         limit: u64,
     },
-    /// The request does not fit the state of its subject.
+    /// The current state of the member or mailbox does not allow the request.
     #[error("{path} {why}")]
     WrongState {
         /// The member or mailbox that the request is about.
@@ -95,13 +95,13 @@ pub enum Rejection {
     /// The reply was lost, so the change may or may not have been applied.
     #[error("the reply was lost: it may or may not have been applied; look at the state before you send it again")]
     Unknown,
-    /// The rules panicked on this request. The state is unchanged.
+    /// The replicated state machine panicked on this request. The state is unchanged.
     #[error("internal error, nothing was changed: {0}; please report this with the logs of the leader")]
     Internal(String),
     /// The request belongs to a session that has ended.
     #[error("session {0} of this node is over")]
     SessionOver(crate::types::ids::SessionId),
-    /// An observation came out of order.
+    /// A node's numbered report about its children arrived out of order.
     #[error("got observation {got}, but expected {expected}")]
     OutOfOrder {
         /// The number of the observation that arrived.
@@ -120,7 +120,7 @@ pub enum Rejection {
         /// The reason, and what to do.
         why: String,
     },
-    /// The request does not fit the state of a node.
+    /// The current state of the node does not allow the request.
     #[error("node {node} {why}")]
     WrongNodeState {
         /// The node.
@@ -143,10 +143,11 @@ pub enum Rejection {
     NoMailbox {
         /// The path that was asked for.
         path: Path,
-        /// The mailbox that may be meant. It belongs to the worker's pool, or has a similar path.
+        /// The mailbox that the client may have meant. It belongs to the pool of the requested worker, or has a similar
+        /// path.
         nearest: Option<Path>,
     },
-    /// A mailbox has reached its limit, or all mailboxes together have reached theirs.
+    /// A mailbox is at its capacity, or all mailboxes together are at the capacity of the cluster.
     #[error(
         "{path} is full: {why}; nothing was taken in. Send again once workers have caught up, purge dead letters, or raise the bound"
     )]
@@ -164,7 +165,7 @@ pub enum Rejection {
         /// What is wrong with the message.
         why: String,
     },
-    /// The request needs a newer version of the rules than the cluster uses.
+    /// The request needs a newer version of the rules (the replicated state machine) than the cluster uses.
     #[error(
         "{what} needs the rules of version {needed}, but the cluster uses version {current}: {}; \
          `pando cluster status` shows the version of each node", upgrade(.too_old)
@@ -180,7 +181,8 @@ pub enum Rejection {
         #[serde(default, with = "added::NodesTooOld")]
         too_old: Vec<NodeName>,
     },
-    /// The node has too much to do and did nothing. The same request may be sent again. This is never stored.
+    /// The node is overloaded and did nothing, so the client may send the same request again. This refusal is never
+    /// stored as the reply to a write.
     #[error("node {node} is busy: {why}; try again in a moment")]
     Busy {
         /// The node that refused.
@@ -188,7 +190,8 @@ pub enum Rejection {
         /// What the node is short of.
         why: String,
     },
-    /// A refusal about a token. Only requests about tokens or with a token get it.
+    /// A refusal that concerns an HTTP access token. It occurs only for requests that manage tokens or authenticate
+    /// with one.
     #[error(transparent)]
     Token(#[from] crate::types::token::TokenRefusal),
     /// A step of a restore was refused. The text gives the reason and advice.
@@ -198,8 +201,8 @@ pub enum Rejection {
 
 /// The start of the reason in [`Rejection::forbidden_send`].
 ///
-/// This text is part of the released wire format, and must never change. Released nodes send it, the replicated state
-/// stores it in replies, and the variant cannot gain a field that would mark it.
+/// This text must never change, because it is the only way to recognize that refusal: the released variant `WrongState`
+/// cannot gain a field for it. Released nodes send the text, and the replicated state holds it in stored replies.
 const FORBIDDEN_SEND: &str = "may not send to";
 
 impl Rejection {

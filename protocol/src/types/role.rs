@@ -18,7 +18,8 @@ pub enum Role {
 }
 
 impl Role {
-    /// The roles that every version knows. The length of this array cannot change, so prefer [`Self::KNOWN`].
+    /// The four roles that every release knows. The length of this array is part of the public API, so newer roles are
+    /// missing. Prefer [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Node, Self::Admin, Self::Viewer, Self::Producer];
     /// Every role that this version knows.
     pub const KNOWN: &[Self] = &[Self::Node, Self::Admin, Self::Operator, Self::Viewer, Self::Producer];

@@ -48,7 +48,8 @@ pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
 /// Whether the text has no unsafe character other than `allowed`.
 #[inline]
 fn is_plain(text: &str, allowed: u8) -> bool {
-    // Each unsafe character begins with such a pair of bytes. The compiler tests many pairs at once, because nothing branches.
+    // A quick filter: in UTF-8, every unsafe character begins with a pair of bytes that this closure accepts. It has no
+    // branches, so the compiler can vectorize the scan.
     let is_suspect = |first: u8, second: u8| {
         let is_control = ((first < b' ') | (first == 0x7f)) & (first != allowed);
         is_control | (first == 0xc2) | (first == 0xd8) | ((first == 0xe2) & (second < 0x82))
@@ -71,13 +72,15 @@ pub fn is_unsafe(c: char) -> bool {
     }
 }
 
-/// The sequence at the start of `text` that sets a style, or that erases the line as compilers do after each colour.
+/// Returns the ANSI escape sequence at the start of `text`, if it sets a style (`m`) or erases the line (`K`).
+/// Compilers emit the latter after each colour.
 fn style_sequence(text: &str) -> Option<&str> {
     let after = text.strip_prefix("\x1b[")?.trim_start_matches(|c| matches!(c, '0'..='9' | ';' | ':'));
     Some(&text[..text.len() - after.strip_prefix(['m', 'K'])?.len()])
 }
 
-/// Whether a sequence only sets colours and emphasis. Others hide text, let it blink or switch the font.
+/// Whether an ANSI escape sequence only sets colours and emphasis, and so is safe to keep. Other sequences can hide
+/// text, make it blink or switch the font.
 fn is_readable(sequence: &str) -> bool {
     let Some(codes) = sequence[2..].strip_suffix('m') else { return false };
     let mut codes = codes.split(';');

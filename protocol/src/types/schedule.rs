@@ -10,7 +10,8 @@ use crate::types::{human, timestamp};
 
 /// A message can be scheduled ten years ahead. A later time is most likely a typing error.
 pub const MAX_DELAY: Duration = Duration::from_secs(3_653 * 86_400);
-/// The header that tells a worker for which time of a cron schedule a message was sent.
+/// The header of a message that a cron schedule has sent. It tells the worker the time for which the message was
+/// scheduled.
 pub const SCHEDULED_FOR: &str = "scheduled-for";
 
 /// When a message becomes due.
@@ -59,7 +60,8 @@ pub struct ScheduleRow {
     pub payload: String,
     /// What happens to missed times.
     pub missed: Missed,
-    /// The next time, in milliseconds since the Unix epoch. It is missing until the leader has computed it.
+    /// When the schedule fires next, in milliseconds since the Unix epoch. It is missing until the leader has computed
+    /// it.
     pub next: Option<u64>,
     /// The last time for which a message was sent, in milliseconds since the Unix epoch.
     pub last: Option<u64>,
@@ -84,7 +86,8 @@ pub fn describe_due(due: u64, now: u64) -> String {
     format!("{} ({distance})", timestamp::full(due))
 }
 
-/// Rounds to the nearest unit. Otherwise a message that was just delayed by two hours would be due "in 1 h".
+/// Formats a duration, rounded to the nearest day, hour or minute. With truncation, a message that was just delayed by
+/// two hours would be shown as due "in 1 h".
 fn rounded(millis: u64) -> String {
     let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|unit| millis >= *unit).unwrap_or(0);
     human::millis(millis.saturating_add(unit / 2))

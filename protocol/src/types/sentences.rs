@@ -45,8 +45,10 @@ pub fn attempts(count: u32, last: Option<&str>) -> String {
     }
 }
 
-/// Why a node must not restart now, as the rest of a sentence that begins with its name. A single voter can only be
-/// upgraded with a pause, so it is never refused.
+/// Returns a refusal if restarting `node` now would leave the voters without a majority. The text continues a sentence
+/// that begins with the node's name.
+///
+/// A cluster with a single voter is never refused, because it cannot be upgraded without an outage anyway.
 pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<String> {
     let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
@@ -59,8 +61,8 @@ pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<Str
     })
 }
 
-/// The end of the event `child_exited` for a child of a template that has ended normally. Such a child may disappear with
-/// its history, so only the event tells how it ended.
+/// The suffix of the text of a `child_exited` event if a dynamic child has ended normally. Such a child may be removed
+/// together with its history, so `pando spawn --wait` looks for this suffix to learn how it ended.
 pub const NORMAL_END: &str = ", which is a normal end";
 
 /// The warning for a certificate that ends within 30 days of `now`. Both times count milliseconds since the Unix epoch.

@@ -14,7 +14,8 @@ use crate::types::spec::IpNetwork;
 /// The services of a cluster with their ready workers. The leader derives them from its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRoutes {
-    /// The log index of that state. A node ignores routes that are older than the ones it has.
+    /// The Raft log index of the state from which these routes were derived. A node ignores routes that are older than
+    /// the ones it has.
     pub index: u64,
     /// The services, in order of port.
     pub services: Vec<ServiceRoute>,
@@ -40,7 +41,7 @@ impl ServiceRoutes {
 pub struct RoutingTable {
     /// The routes.
     pub routes: ServiceRoutes,
-    /// The terms by the port of the service. A service with the default terms has no entry.
+    /// The options of each service, by its port. A service with default options has no entry.
     pub terms: BTreeMap<u16, ServiceTerms>,
 }
 
@@ -50,7 +51,8 @@ impl RoutingTable {
         Self { routes, terms: BTreeMap::new() }
     }
 
-    /// The routes for an older node that does not know terms. Services whose terms it would violate are left out.
+    /// The routes for an older node that does not know [`ServiceTerms`]. Services that restrict their clients or need
+    /// the PROXY protocol are left out, because that node would ignore these options.
     pub fn without_terms(&self) -> ServiceRoutes {
         let mut routes = self.routes.clone();
         routes
@@ -76,7 +78,8 @@ pub struct ServiceTerms {
     pub allow: Vec<IpNetwork>,
     /// Whether a worker expects the PROXY protocol, so that its node needs the address of the client.
     pub needs_client_address: bool,
-    /// How long the stop of a worker may take, if the service has no worker because that one is being replaced.
+    /// The extra time that a new connection waits if the service has no ready worker because one is being replaced. It
+    /// is the longest time that the old worker may take to stop.
     pub stop_time: Duration,
 }
 
@@ -86,7 +89,8 @@ impl ServiceTerms {
         self.allow.is_empty() || self.allow.iter().any(|network| network.contains(client))
     }
 
-    /// Whether a node has to know these terms to serve the address.
+    /// Whether these options restrict clients or need the client's address. A node that does not know them must not
+    /// serve such a service.
     pub fn is_binding(&self) -> bool {
         !self.allow.is_empty() || self.needs_client_address
     }
@@ -103,7 +107,7 @@ pub struct ServiceRoute {
     pub to: String,
     /// How long a new connection waits for a worker.
     pub wait: Duration,
-    /// The runs that take new connections, each with the position of its node in [`ServiceRoutes::nodes`].
+    /// The runs that accept new connections, each with the index of its node in [`ServiceRoutes::nodes`].
     pub workers: Vec<(Incarnation, u32)>,
 }
 
@@ -114,7 +118,8 @@ pub struct RouteNode {
     pub name: NodeName,
     /// The `host:port` at which the node answers.
     pub address: String,
-    /// How often the node was lost. If the number rises, the connections to its children are dead.
+    /// How often the cluster has lost this node. If the number rises, all forwarded connections to the node's children
+    /// are dead.
     pub losses: u64,
 }
 
@@ -132,7 +137,8 @@ pub struct InstanceRow {
     pub host: Option<String>,
     /// Whether the run is ready, is not stopping, and does not fail its liveness check.
     pub ready: bool,
-    /// The ports by name. An automatic port has no number before the start, or if the node does not answer.
+    /// The port numbers by name. A port with `"auto"` has no number before the process starts, or if its node does not
+    /// answer.
     pub ports: BTreeMap<String, Option<u16>>,
     /// The name of the port that `$PORT` holds.
     pub main_port: Option<String>,

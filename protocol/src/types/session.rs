@@ -1,4 +1,5 @@
-//! The messages that a runner and the leader exchange in a session. See `docs/design.md#sessions-and-leases`.
+//! The messages between the leader and a runner, the part of a node that runs children. See
+//! `docs/design.md#sessions-and-leases`.
 //!
 //! ```text
 //!   runner ── Ask, Holds ──► every voter                                       over three streams to each:
@@ -8,9 +9,12 @@
 //!   runner ── Holds ──► ◄── Hands                                              Mail
 //! ```
 //!
-//! The streams are independent, so leases are renewed and children start and stop however many messages are in transit.
-//! No order is needed between the streams. A delivery never arrives before its run, because only ready runs get
-//! deliveries. A worker's settlements and its exit share one stream and one numbering, so they stay in order.
+//! The three streams are independent, so messages for workers cannot delay lease renewals or the starts and stops of
+//! children.
+//!
+//! The streams need no common order. A message for a worker cannot overtake the order to start that worker, because
+//! only ready workers get messages. A worker's results and its exit share one stream and one numbering, so they stay in
+//! order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,37 +32,37 @@ use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown};
 /// A message from a runner to the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunnerWord {
-    /// Requests a session. The runner repeats this until one is granted.
+    /// Requests a session. The node repeats this until one is granted.
     Ask(SessionRequest),
     /// Asks for the lease to be renewed.
     Beat {
         /// The session.
         session: SessionId,
-        /// The number of the beat, which grows within a session.
+        /// The number of this heartbeat, which grows within a session.
         number: u64,
-        /// The number of the newest beat of this session that was answered; 0 before the first.
+        /// The number of the newest heartbeat of this session that was answered, or 0 if none was.
         answered: u64,
-        /// How long ago, by the runner's clock, that newest answered beat was sent.
+        /// How long ago the node sent the newest heartbeat that was answered, by its own clock.
         answered_age: Duration,
     },
-    /// Reports an observation. The runner repeats its observations in order until [`LeaderWord::Applied`] confirms
-    /// them.
+    /// Reports something that happened on the node, such as the exit of a child. The node repeats its reports in order
+    /// until [`LeaderWord::Applied`] confirms them.
     Observe {
         /// The session.
         session: SessionId,
-        /// The number of the observation. Each session counts from 1 without gaps.
+        /// The number of the report. Each session counts from 1 without gaps.
         number: u64,
         /// What happened.
         observation: Observation,
     },
-    /// Names the runner's session on the streams that carry no beats.
+    /// Tells the voter which session a stream belongs to. It is sent on the streams that carry no heartbeats.
     Holds {
         /// The session.
         session: SessionId,
-        /// The number of the newest delivery that the runner has received in this session. It still needs the later
-        /// ones.
+        /// The number of the newest message delivery that the node has received in this session. The leader must still
+        /// send the later ones.
         hand: u64,
-        /// The bytes of unsettled messages for which the node has memory. `None` sets no limit.
+        /// The most bytes of delivered but unfinished messages that the node has memory for. `None` sets no limit.
         #[serde(default, with = "added::DeliveryWindow")]
         window: Option<u64>,
     },
@@ -72,7 +76,7 @@ pub enum RunnerWord {
 pub struct Build {
     /// The version of the package and the id of the executable, as `pando-node --version` prints them.
     pub name: String,
-    /// The newest version of the rules that the program knows.
+    /// The newest version of the replicated state machine that the program supports.
     pub rules: u32,
     /// The limits that the node can enforce.
     #[serde(default, with = "added::BuildEnforces")]
@@ -96,8 +100,9 @@ pub struct SessionRequest {
     pub slots: u32,
     /// The process id of the node.
     pub pid: u32,
-    /// Earlier sessions of this node that are proven to be over. Either the node holds the lock that their guard held
-    /// and found none of their processes, or the machine has rebooted since.
+    /// Earlier sessions of this node whose processes are certainly gone. The node knows this if the machine has
+    /// rebooted since. It also knows it if it has taken over the lock of the old guard process and found none of those
+    /// processes.
     pub proven_over: Vec<SessionId>,
     /// The sessions in `proven_over` that ended in an orderly shutdown of the node. Their runs count as stopped, not as
     /// lost.
@@ -144,10 +149,11 @@ pub enum Observation {
         incarnation: Incarnation,
         /// How the run ended.
         exit: Exit,
-        /// The deliveries that a worker had started but not settled. Their messages are suspected of causing the exit.
+        /// The numbers of the message deliveries that the worker had started but not finished. One of these messages
+        /// may have caused the exit.
         started: Vec<u64>,
     },
-    /// The run was asked to end before it started; the runner promises that it never will start.
+    /// The run was asked to end before it started. The node promises that it will never start this run.
     NeverStarted {
         /// The child.
         path: Path,
@@ -158,16 +164,18 @@ pub enum Observation {
     Leaving,
     /// The node has stopped all children, and will start none in this session. The session is over.
     Left,
-    /// Lists all runs of the node's earlier sessions that still run or have an exit to report. They continue under this
-    /// session. The key `on_disconnect` says which runs outlive their lease. Without any runs, this marks the start of
-    /// the session: once it is applied, runs that may outlive the lease can start.
+    /// Lists the runs from the node's earlier sessions that are still alive or have an exit to report. They continue
+    /// under this session. Only runs whose `on_disconnect` lets them outlive a lease can be among them.
+    ///
+    /// A report without runs marks the start of the session. A run with `on_disconnect` set to `keep` or `stop_after`
+    /// starts only after the cluster has applied this or another report of the session.
     Kept {
         /// The earlier sessions, which are over.
         sessions: Vec<SessionId>,
         /// The runs that continue under this session.
         runs: Vec<Ending>,
     },
-    /// A worker is ready for messages. Each run reports this once, before it settles anything.
+    /// A worker is ready for messages. Each run reports this once, before it reports the result of any message.
     WorkerReady {
         /// The worker.
         path: Path,
@@ -176,24 +184,27 @@ pub enum Observation {
         /// How the worker wants to receive messages.
         readiness: Readiness,
     },
-    /// Workers have settled these deliveries.
+    /// The results of messages that were delivered to workers, such as done or failed.
     Settled(Vec<Settlement>),
-    /// A node that shuts down stops this run without an order, because no leader answers or time is short. A node also
-    /// reports this if its guard stops a run for `stop_after`. An exit without this report or an order counts as the
-    /// process's own.
+    /// The node is stopping this run without an order from the leader. The report keeps the exit that follows from
+    /// counting as a crash.
+    ///
+    /// A node that shuts down does this if no leader answers or time is short. It also happens if the guard stops a run
+    /// because `stop_after` has passed without a lease renewal.
     Stopping {
         /// The child.
         path: Path,
         /// The run.
         incarnation: Incarnation,
     },
-    /// A run has failed its liveness check too often, or has passed it for the first time since its start or since then.
+    /// The liveness of a run has changed. Either the run has failed its liveness check too often, or it has passed the
+    /// check for the first time since it started or was reported as failing.
     Checked {
         /// The child.
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// What the check did, as the rest of a sentence that begins with "the check". `None` if it passed.
+        /// How the check failed, as the rest of a sentence that begins with "the check". `None` if it passed.
         failure: Option<String>,
     },
     /// The process of a run with `on_disconnect = "continue"` ended while its node was cut off, and the node starts it again.
@@ -204,12 +215,13 @@ pub enum Observation {
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// What the check did, as the rest of a sentence that begins with "the check". `None` if it passed.
+        /// How the check failed, as the rest of a sentence that begins with "the check". `None` if it passed.
         failure: Option<String>,
     },
 }
 
-/// One or more restarts that a node decided on by itself. The run keeps its incarnation.
+/// One or more restarts of a child that a node made by itself while it was cut off from the cluster. The run keeps its
+/// incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LocalRestart {
@@ -219,7 +231,7 @@ pub struct LocalRestart {
     pub incarnation: Incarnation,
     /// How the last of the processes ended.
     pub exit: Exit,
-    /// What the liveness check did, if the node stopped the process for that reason.
+    /// How the liveness check failed, if the node stopped the process for that reason.
     pub failure: Option<String>,
     /// The delay before the next start.
     pub delay: Duration,
@@ -232,7 +244,7 @@ pub struct LocalRestart {
 }
 
 impl LocalRestart {
-    /// A single restart at this time, of a run that has not failed its liveness check.
+    /// Describes a single restart at the time `at`, which was not caused by a failed liveness check.
     pub fn new(path: Path, incarnation: Incarnation, exit: Exit, delay: Duration, at: u64) -> Self {
         Self { path, incarnation, exit, failure: None, delay, count: 1, first: at, last: at }
     }
@@ -241,7 +253,7 @@ impl LocalRestart {
 /// A message from the confirmed leader to a runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaderWord {
-    /// A session is granted. Its lease counts from when the runner sent the request with this nonce.
+    /// A session is granted. Its lease counts from the moment at which the node sent the request with this nonce.
     Granted {
         /// The nonce of the request.
         nonce: u64,
@@ -255,8 +267,9 @@ pub enum LeaderWord {
         /// The reason, and what to do.
         why: String,
     },
-    /// Renews the lease from the moment at which the runner sent the beat. The leader sends this only after a proof of
-    /// its leadership that began after the beat arrived.
+    /// Answers a heartbeat, and renews the lease from the moment at which the node sent that heartbeat. After the
+    /// heartbeat arrives, the leader first confirms that a majority still follows it, so a deposed leader cannot renew
+    /// a lease.
     Answer {
         /// The session.
         session: SessionId,
@@ -270,37 +283,40 @@ pub enum LeaderWord {
     },
     /// The runs that the node should have.
     Desired(Desired),
-    /// The observations up to this number are applied, or never can be. The runner may forget them.
+    /// The cluster has applied the node's reports up to this number, or never will. The node may stop repeating them.
     Applied {
         /// The session.
         session: SessionId,
         /// The number of the last such observation.
         through: u64,
     },
-    /// The current members of Raft, to which the runner sends its beats from now on.
+    /// The current voters and learners, to which the node sends its heartbeats from now on.
     Members(Members),
-    /// Deliveries for the workers of this session, in order of number. A delivery may arrive more than once.
+    /// Messages for the workers on this node, in order of their delivery number. A delivery may arrive more than once.
     Hands {
         /// The session.
         session: SessionId,
         /// The deliveries.
         hands: Vec<Hand>,
     },
-    /// A part of a desired state that does not fit into one frame. The last part comes as [`LeaderWord::Desired`].
+    /// A part of a list of runs that is too large for one frame. The last part comes as [`LeaderWord::Desired`].
     Part(Desired),
-    /// The changes of the desired state since the last one on this stream. Runners of the first release never get this.
+    /// How the runs that the node should have differ from the previous list on this stream. Nodes of the first release
+    /// never get this.
     Changes(DesiredChanges),
-    /// Where the services run. Only runners that know version 5 of the rules get this.
+    /// Where the services run. Only nodes that support version 5 of the replicated state machine get this.
     Routes(Arc<ServiceRoutes>),
-    /// Takes the place of [`Self::Routes`] for runners that know version 7 of the rules.
+    /// The routes together with the options of each service. Nodes that support version 7 of the replicated state
+    /// machine get this instead of [`Self::Routes`].
     Routing(Arc<RoutingTable>),
-    /// The version of the rules that the cluster uses. It comes before the first [`Self::Hands`] under that version. Only
-    /// runners that know version 7 of the rules get this.
+    /// The version of the replicated state machine that the cluster uses. It arrives before the first messages for
+    /// workers ([`Self::Hands`]) under that version. Only nodes that support version 7 get this.
     Rules(u32),
 }
 
 impl LeaderWord {
-    /// Splits a desired state into two messages. Returns `None` if this message cannot be split.
+    /// Splits a message that lists a node's runs into two smaller messages, so that they fit into frames. Returns
+    /// `None` for other kinds of messages, and for a list of fewer than two runs.
     pub fn halves(mut self) -> Option<[Self; 2]> {
         let (Self::Desired(whole) | Self::Part(whole) | Self::Changes(DesiredChanges { changed: whole, .. })) =
             &mut self
@@ -321,9 +337,10 @@ impl LeaderWord {
 /// The members of Raft as of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// The index of that entry. A runner ignores a list that is older than the one it has.
+    /// The Raft log index at which this membership holds. A node ignores a list that is older than the one it has.
     pub index: u64,
-    /// The voters and learners. Two have the same name while a voter's lost Raft id is being replaced.
+    /// The voters and learners. A name occurs twice while a voter that has lost its data is being replaced under a new
+    /// Raft id.
     pub members: Vec<Member>,
 }
 
@@ -345,16 +362,18 @@ pub struct Member {
 pub struct Desired {
     /// The session of the node.
     pub session: SessionId,
-    /// The log index of the replicated state. A runner ignores a desired state that is older than its current one.
+    /// The Raft log index of the state from which these lists were derived. A node ignores lists that are older than
+    /// the ones it has.
     pub index: u64,
     /// The runs that should exist, in order of path.
     pub run: Vec<Wanted>,
-    /// The runs that should end. The runner stops each one and reports its exit, or promises never to start it.
+    /// The runs that should end. The node stops each one and reports its exit, or promises never to start it.
     pub end: Vec<Ending>,
 }
 
 impl Desired {
-    /// Joins this last part with the earlier `parts`. Parts of another session or index are dropped.
+    /// Reassembles a list of runs that was split over several frames. `self` is the last part, and `parts` are the
+    /// earlier ones. Parts of another session or log index are dropped.
     #[must_use]
     pub fn after(mut self, parts: Vec<Self>) -> Self {
         let mut run = Vec::new();
@@ -387,8 +406,8 @@ pub struct Wanted {
     pub path: Path,
     /// The run.
     pub incarnation: Incarnation,
-    /// The previous run of the child, if it ran on this node in the same session. `delay` then counts from its exit.
-    /// With `None`, `delay` counts from the moment at which the runner receives this run.
+    /// The previous run of the child, if it ran on this node in the same session. `delay` then counts from the exit of
+    /// that run. With `None`, `delay` counts from the moment at which the node receives this order.
     pub after: Option<Incarnation>,
     /// How long to wait before the start.
     pub delay: Duration,
@@ -403,12 +422,13 @@ pub struct Ending {
     pub path: Path,
     /// The run.
     pub incarnation: Incarnation,
-    /// How to stop the run, if a new spec has changed that since its start.
+    /// The stop signal and shutdown time to use, if a new spec has changed them since the run started.
     #[serde(default, with = "added::EndingStop")]
     pub stop: Option<(Signal, Shutdown)>,
 }
 
-/// The report of a dead node's guard that all runs of a session are gone. It goes to any voter, over TLS on TCP.
+/// The report that a node has died and that all runs of its session are gone. The node's guard process sends it to any
+/// voter, over TLS on TCP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obituary {
     /// The node. It must be the name in the certificate.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Signal(pub u8);
 
-/// The signals that are displayed by name. Stored texts contain these names, so the list must not change.
+/// The signals that are displayed by name. Texts in the replicated state contain these names, and all releases must
+/// produce the same texts, so the list must not change.
 const SIGNALS: [(&str, u8); 18] = [
     ("SIGHUP", 1),
     ("SIGINT", 2),

@@ -58,20 +58,23 @@ pub const MAX_MEMBERS: usize = 10_000;
 pub const MAX_COMMAND_BYTES: usize = 64 << 10;
 /// The smallest base of a backoff. It makes a tight restart loop impossible to configure.
 pub const MIN_BACKOFF: Duration = Duration::from_millis(10);
-/// The most that `max_restarts` can be. The state stores each restart in the window with its cause.
+/// The highest allowed `max_restarts`. It is limited because the replicated state stores every restart in the budget's
+/// window, with its cause.
 pub const MAX_MAX_RESTARTS: u32 = 1_000;
-/// The longest time that a spec can name, one year. A sum of such a time and cluster time cannot overflow.
+/// The longest duration that a spec can name, one year. Adding such a duration to the cluster's clock cannot overflow.
 pub const MAX_TIME: Duration = Duration::from_secs(365 * 86_400);
 /// The largest cap of a backoff, one day. A child that waited longer would in effect not be restarted.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(86_400);
 /// The most that the factor of a backoff can be.
 pub const MAX_FACTOR: u32 = 100;
-/// The largest percentage of a delay that jitter can remove. The remainder prevents a tight restart loop.
+/// The largest percentage of a backoff delay that jitter may remove. Some delay always remains, which prevents a tight
+/// restart loop.
 pub const MAX_JITTER: u8 = 90;
 
 /// The most that `max_attempts`, `suspect_after` and `max_node_losses` can be.
 pub const MAX_ATTEMPTS: u32 = 1_000;
-/// The values of a child's `max_node_losses`. It takes two losses to suspect a child, and two more in trials.
+/// The allowed values of a child's `max_node_losses`. The minimum is 4, because Pando needs two node losses to suspect
+/// a child of killing its nodes, and two more to confirm that.
 pub const NODE_LOSSES: std::ops::RangeInclusive<u32> = 4..=20;
 /// The most that `prefetch` can be.
 pub const MAX_PREFETCH: u32 = 10_000;
@@ -88,7 +91,7 @@ pub struct TreeSpec {
     pub name: TreeName,
     /// The root supervisor.
     pub root: SupervisorSpec,
-    /// The keys that cover a member and everything below it.
+    /// The spec keys that apply to a member and everything below it, such as `update` and `after`.
     pub policies: TreePolicies,
 }
 
@@ -124,8 +127,8 @@ pub struct SupervisorSpec {
     pub intensity: Intensity,
     /// Whether the end of significant children ends the supervisor. Default `never`.
     pub auto_shutdown: AutoShutdown,
-    /// Whether all processes below the supervisor run on one node and move together. Default true for the group
-    /// strategies, else false.
+    /// Whether all processes below the supervisor run on one node and move together. Default true for `one_for_all` and
+    /// `rest_for_one`, else false.
     pub colocate: bool,
     /// The children, in start order. There is at least one.
     pub children: Vec<ChildSpec>,
@@ -158,11 +161,11 @@ pub enum Work {
 }
 
 /// Identical processes with the names `0` to `count - 1`. They share one restart budget, and a mailbox if they have
-/// one. The other keys of the [`ChildSpec`] apply to each process.
+/// one. The keys `restart` and `backoff` of the pool's [`ChildSpec`] apply to each process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// The number of processes, at least 1. A [template](ChildSpec::template) begins without children, and may have
-    /// this many.
+    /// The number of processes, at least 1. If the pool is a [template](ChildSpec::template) for dynamic children, it
+    /// begins empty, and this is the most children that can be spawned.
     pub count: u32,
     /// The restart budget that the processes share. Default 5 within 10 s.
     pub intensity: Intensity,
@@ -220,10 +223,11 @@ pub struct ProcessSpec {
     /// Set if each connection through the service begins with a header of the PROXY protocol.
     #[serde(default, with = "added::ProxyProtocolKey")]
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Further keys of `ready` and `alive`. It is `None` if the spec sets none of them.
+    /// The optional settings of the health checks `ready` and `alive`, such as HTTP headers. It is `None` if the spec
+    /// sets none of them.
     #[serde(default, with = "added::CheckOptionKeys")]
     pub check_options: Option<Box<CheckOptions>>,
-    /// Whether the process is a task whose client feeds its input and takes its output, through
+    /// Whether the process is a one-off task whose standard input and output are connected to a client, through
     /// [`crate::task_streams`].
     #[serde(default, with = "added::AttachedTask")]
     pub is_attached: bool,
@@ -236,7 +240,7 @@ pub struct ProcessSpec {
     /// The user and group of the process. `None` means those of the node.
     #[serde(default, with = "added::RunAsKeys")]
     pub run_as: Option<Box<RunAs>>,
-    /// Set if the process belongs to a template or is a task.
+    /// Set if the process starts on request, as a dynamic child or as a one-off task.
     #[serde(default, with = "added::OnDemandKeys")]
     pub on_demand: Option<Box<OnDemand>>,
     /// The umask of the process. `None` means that of the node.
@@ -251,23 +255,27 @@ pub struct ProcessSpec {
     /// The files that are copied into the child's own folder before it starts.
     #[serde(default, with = "added::Files")]
     pub files: Box<[ChildFile]>,
-    /// The number of consecutive node losses after which the child can be quarantined. `None` means 7.
+    /// The number of consecutive node losses after which the child can be quarantined as their likely cause. `None`
+    /// means 8.
     #[serde(default, with = "added::MaxNodeLosses")]
     pub max_node_losses: Option<Attempts>,
-    /// The child's `restart` and `backoff`, by which a node that is cut off restarts it. The cluster fills this in when it sends
-    /// a run with `on_disconnect = "continue"` to its node. It has no meaning in a tree.
+    /// A copy of the child's `restart` and `backoff`, so that a node that is cut off can restart the child by itself.
+    /// The cluster fills this in when it sends a run with `on_disconnect = "continue"` to its node. It has no meaning
+    /// in a tree's spec.
     #[serde(default, with = "added::LocalRestarts")]
     pub local_restarts: Option<Box<(Restart, Backoff)>>,
     /// Set if the process is a job, which runs to its end once or on a schedule.
     #[serde(default, with = "added::JobKeys")]
     pub job: Option<Box<JobSpec>>,
-    /// Further mailboxes to which the process may send. A path also stands for all mailboxes below it.
+    /// The mailboxes to which the process may send, beyond those that it may use by default. A path also stands for all
+    /// mailboxes below it.
     #[serde(default, with = "added::SendsToKey")]
     pub sends_to: BTreeSet<Path>,
-    /// Whether the process belongs to a template that has one child on each suitable node.
+    /// Whether one copy of the process runs on each suitable node, as `count = "every_node"` requests.
     #[serde(default, with = "added::EveryNode")]
     pub on_every_node: bool,
-    /// Files on the node with many variables each. A later file wins, and `env` wins over all.
+    /// The paths of files on the node that each define several environment variables. A later file overrides an earlier
+    /// one, and `env` overrides them all.
     #[serde(default, with = "added::VariableFiles")]
     pub variable_files: Box<[String]>,
     /// The large files, folders and archives that are unpacked into the child's own folder, before `files` are copied.
@@ -276,10 +284,10 @@ pub struct ProcessSpec {
     /// The paths of those `files` whose change sends `reload_signal` instead of restarting the process.
     #[serde(default, with = "added::ReloadedFiles")]
     pub reloaded_files: BTreeSet<String>,
-    /// The headers with which nodes download a file, by its checksum.
+    /// The HTTP headers that nodes send when they download a file, by the checksum of that file.
     #[serde(default, with = "added::DownloadHeaders")]
     pub download_headers: BTreeMap<Checksum, CheckHeaders>,
-    /// Set if the process runs in a container. An empty `command` then stands for that of the image.
+    /// Set if the process runs in a container. If `command` is empty, the image's default command runs.
     #[serde(default, with = "added::ImageKey")]
     pub image: Option<Box<Image>>,
 }
@@ -348,12 +356,12 @@ pub enum AutoShutdown {
 /// A restart budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intensity {
-    /// Allows `max_restarts` within the window `within`, and escalates at the next crash. A crash counts while
-    /// `now - then < within`.
+    /// Allows `max_restarts` within the sliding window `within`, and escalates at the next crash. A crash counts as
+    /// long as its age is less than `within`.
     Limited {
         /// The number of allowed restarts, from 0 to [`MAX_MAX_RESTARTS`]. With 0, the first crash escalates.
         max_restarts: u32,
-        /// The length of the window in cluster time, above zero.
+        /// The length of the sliding window in which crashes count, by the cluster's clock. It must be above zero.
         within: Duration,
     },
     /// Never escalates. A spec has to choose this explicitly.
@@ -407,7 +415,8 @@ pub enum Ready {
     },
     /// The process is ready when an HTTP request or a TCP connection first succeeds.
     Network {
-        /// The probe. It is an added field, so that this variant never reaches a program that cannot read it.
+        /// The HTTP or TCP check. The codec marks it as a field that was added in a later release. That keeps this
+        /// variant from being sent to an older program, which could not decode it.
         #[serde(default, with = "added::ReadyNetwork")]
         check: Box<NetworkCheck>,
         /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
@@ -424,7 +433,8 @@ pub struct Place {
     pub require: BTreeSet<Label>,
     /// Labels that a node should have. Nodes with more of them are preferred.
     pub prefer: BTreeSet<Label>,
-    /// The key of a label. Siblings with the same `spread` are distributed over the values of that label.
+    /// The key of a node label, such as `zone`. Siblings with the same `spread` are distributed over nodes with
+    /// different values of that label.
     pub spread: Option<String>,
 }
 
@@ -451,7 +461,7 @@ pub enum ExitMatch {
 pub enum ExitAction {
     /// Treat the exit as normal.
     Ignore,
-    /// Restart the child whatever its restart type, charged like a crash.
+    /// Restart the child whatever its restart type, and charge the restart budget as for a crash.
     Restart,
     /// Leave the child down until `pando start`, or until its supervisor restarts. No budget is charged.
     Stop,
@@ -556,8 +566,8 @@ impl ProcessSpec {
 }
 
 impl ChildSpec {
-    /// Expands a pool into a supervisor with one child for each worker, named by its index. A template gets no
-    /// children. Returns `None` if this child is not a pool.
+    /// Expands a pool into a supervisor with one child for each worker, named by its index. A pool of dynamic children
+    /// (a template) becomes a supervisor without children. Returns `None` if this child is not a pool.
     pub fn as_supervisor(&self) -> Option<SupervisorSpec> {
         let Work::Pool(pool) = &self.work else { return None };
         self.with_workers((0..self.template().map_or(pool.count, |_| 0)).map(ChildId::index))
@@ -598,7 +608,8 @@ impl Backoff {
 
     /// The `n`-th delay (from 0) with full jitter, which is its lower bound.
     pub fn shortest(&self, n: u32) -> Duration {
-        // In u128, because a delay that nobody has checked yet may be as long as a `Duration` can be.
+        // Computes in `u128` to avoid an overflow. The spec may not be validated yet, so the delay can be as long as
+        // `Duration::MAX`.
         let nanos = self.longest(n).as_nanos() * u128::from(100 - self.jitter.min(100)) / 100;
         let seconds = u64::try_from(nanos / NANOS_PER_SECOND).unwrap_or(u64::MAX);
         Duration::new(seconds, u32::try_from(nanos % NANOS_PER_SECOND).unwrap_or_default())

@@ -2,7 +2,8 @@
 
 /// The known word that looks most like `word`, if one does.
 pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
-    // A word much longer than any key is not a typo, and the comparison takes quadratic time.
+    // Cuts the word to 40 characters, because the comparison takes quadratic time. A longer word is no typo of a known
+    // key anyway.
     let word: String = word.chars().take(40).collect::<String>().to_lowercase();
     known
         .map(|candidate| (likeness(&word, &candidate.to_lowercase()), candidate))

@@ -1,7 +1,8 @@
 //! The standard input and output of a task, byte for byte. See `docs/on-demand.md#run-a-single-task`.
 //!
-//! The task needs [`ProcessSpec::is_attached`](crate::spec::ProcessSpec::is_attached). Every request names a position in
-//! its stream, so a client may repeat it through any node, and nothing is lost or passed on twice.
+//! The task's spec must set [`ProcessSpec::is_attached`](crate::spec::ProcessSpec::is_attached). Every request names a
+//! position in the input or output. So a client may repeat a request through any node, and no bytes are lost or
+//! duplicated.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,8 @@ impl TaskCall {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StreamStep {
-    /// Asks for the pieces of output from this number on. The first has the number 0. The node forgets the earlier ones.
+    /// Asks for the task's output from the piece with this number on. Pieces are numbered from 0. The node then forgets
+    /// all earlier pieces.
     Read(u64),
     /// Offers bytes of input that begin at this position.
     Write(u64, Bytes),

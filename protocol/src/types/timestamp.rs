@@ -13,7 +13,8 @@ const CYCLE_DAYS: u64 = 146_097;
 
 /// Date, time and zone as one word: `2026-11-30T12:03:04.120Z`.
 pub fn full(at: u64) -> String {
-    // Jiff's calendar ends with the year 9999, but every number must have a text.
+    // Jiff's calendar ends with the year 9999, but any `u64` must be printable. So whole cycles of 400 years are taken
+    // out here, and added back to the year below.
     let cycles = at / DAY / CYCLE_DAYS;
     let days = at / DAY % CYCLE_DAYS;
     let date = EPOCH.saturating_add(Duration::from_millis(days * DAY));

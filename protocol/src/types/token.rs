@@ -33,11 +33,12 @@ pub enum TokenChange {
     },
     /// Removes a token.
     Revoke(TokenName),
-    /// Refuses the certificates of a person or program that have been made until now.
+    /// Revokes all certificates that have been issued to a person or program so far.
     RevokeCertificates {
         /// The name in the certificates.
         name: NodeName,
-        /// The time on the client, in milliseconds since the Unix epoch. The leader's time counts if it is later.
+        /// The current time on the client, in milliseconds since the Unix epoch. Certificates are revoked up to this
+        /// time, or up to the leader's time if that is later.
         now: u64,
     },
 }
@@ -114,7 +115,8 @@ impl TokenHash {
     }
 }
 
-/// Draws the secret of a new token. Its prefix lets scanners find a leaked one.
+/// Generates the random secret of a new token. It begins with `pando_`, so that secret scanners can recognize a leaked
+/// one.
 #[cfg(feature = "client")]
 pub fn new_secret() -> std::io::Result<String> {
     let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());

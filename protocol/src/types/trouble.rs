@@ -9,8 +9,8 @@ use crate::types::ids::NodeName;
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Trouble {
-    /// `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`, `certificate_expires`,
-    /// `token_expires`, `target_overfull` or `keys_held`. Later versions may add kinds.
+    /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
+    /// `certificate_expires`, `token_expires`, `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,
     /// The node that has the trouble.
     pub node: NodeName,

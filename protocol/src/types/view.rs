@@ -95,16 +95,16 @@ pub struct TreeRow {
     pub incarnation: Option<Incarnation>,
     /// The process id on that node.
     pub pid: Option<u32>,
-    /// Milliseconds of cluster time since the run was reported started.
+    /// Milliseconds since the run was reported as started, by the cluster's clock.
     pub uptime_ms: Option<u64>,
     /// The status and resource usage of the run, if its node was asked and has answered.
     #[serde(default, with = "added::RowLive")]
     pub live: Option<Box<LiveRun>>,
-    /// The number of restarts after the member had ended by itself, whether or not a budget was charged. Stops and node
-    /// losses do not count.
+    /// How often the member was restarted after it had ended by itself, whether or not a restart budget was charged.
+    /// Stops and node losses do not count.
     pub restarts: u64,
-    /// The number of such restarts in the last 60 s, without uncharged normal exits. A supervisor has the sum of all
-    /// members below it.
+    /// How often the member was restarted in the last 60 s after it had ended by itself. Normal exits count only if
+    /// they were charged to a restart budget. For a supervisor, this is the sum over all members below it.
     pub restart_rate: u32,
     /// The number of ready children at and below the member.
     pub alive: u32,
@@ -156,19 +156,22 @@ pub struct HistoryRow {
     pub cause: CauseRow,
     /// Whether a restart budget was charged.
     pub charged: bool,
-    /// A text that says which budget or message was charged, or why none was.
+    /// A text that says whether the exit was charged to a restart budget or to a message, and to which one. Otherwise
+    /// it says why nothing was charged.
     pub payer: String,
     /// A text that says what the supervisor did next.
     pub decision: String,
     /// The number of consecutive runs that ended in this way.
     pub count: u64,
-    /// When the first of them ended, in milliseconds since the Unix epoch, by the clock of the leader at that time.
+    /// When the first run of this row ended, in milliseconds since the Unix epoch, by the clock of the leader at that
+    /// time.
     pub first: u64,
-    /// When the last of them ended, in milliseconds since the Unix epoch.
+    /// When the last run of this row ended, in milliseconds since the Unix epoch.
     pub last: u64,
     /// For an escalation, the causes that led to it. The crashed process comes last.
     pub chain: Vec<CauseRow>,
-    /// For an escalation, the latest of the earlier crashes in the budget's window, the oldest first.
+    /// For an escalation, the most recent of the earlier crashes that used up the restart budget. The oldest comes
+    /// first.
     pub earlier: Vec<CauseRow>,
 }
 
@@ -219,9 +222,10 @@ pub struct Explanation {
     /// The state of the rolling update at or below the member, as a sentence.
     #[serde(default, with = "added::ExplainedUpdate")]
     pub update: Option<String>,
-    /// The cause of the latest exit at or below the member, with all its levels.
+    /// The cause of the latest exit at or below the member. For an escalation, it has one cause for each level down to
+    /// the crashed process.
     pub last: Option<CauseChain>,
-    /// The crashes in the window of the budget that covers the member, the oldest first.
+    /// The crashes that currently count against the member's restart budget, the oldest first.
     pub window: Vec<Cause>,
     /// The nodes that were lost while the member ran there, each with the number of losses.
     pub node_losses: Vec<(NodeName, u64)>,
@@ -246,7 +250,7 @@ pub struct StartFailure {
     pub why: String,
     /// Milliseconds since the first failure.
     pub since_ms: u64,
-    /// For how many more milliseconds these children prefer other nodes.
+    /// For how many more milliseconds the children that failed to start here prefer other nodes.
     pub avoided_for_ms: u64,
 }
 
@@ -262,8 +266,8 @@ pub struct NodeRow {
     pub state: NodeState,
     /// The newest session of the node.
     pub session: Option<SessionId>,
-    /// Milliseconds since the leader received the beat that last renewed the lease. It is `None` if the node has no
-    /// session, or if the answer does not come from the leader.
+    /// Milliseconds since the leader received the heartbeat that last renewed the node's lease. It is `None` if the
+    /// node has no session, or if the answer does not come from the leader.
     pub lease_age_ms: Option<u64>,
     /// The process id of the node. It is `None` while the node has no session.
     pub pid: Option<u32>,
@@ -305,7 +309,7 @@ pub enum NodeState {
     Draining,
     /// The node is drained. It runs no children, and gets no new ones.
     Drained,
-    /// The node is silent, and children that outlive its lease may still run there.
+    /// The node does not answer, and children whose `on_disconnect` lets them outlive its lease may still run there.
     Unreachable,
 }
 
@@ -324,7 +328,8 @@ pub struct ClusterRow {
     pub cluster_time_ms: u64,
     /// The voters.
     pub voters: Vec<VoterRow>,
-    /// The version of the rules that the cluster uses. It is `None` in answers of the first release.
+    /// The version of the replicated state machine that the cluster uses. It is `None` if a node of the first release
+    /// answers.
     #[serde(default, with = "added::ClusterRules")]
     pub rules: Option<u32>,
     /// The build of each node, in order of name.

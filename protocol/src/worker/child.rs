@@ -1,12 +1,13 @@
-//! How a child sends and asks through its own node, without an address or a token. See
-//! `docs/mailboxes.md#send-from-a-child`.
+//! The protocol by which a child sends messages and waits for replies through its own node, without an address or a
+//! token. See `docs/mailboxes.md#send-from-a-child`.
 //!
 //! ```text
 //!   child ── hello, send, ask ──► node        one JSON object per line, over the socket in $PANDO_NODE_SOCKET
 //!         ◄── sent, reply, error ──
 //! ```
 //!
-//! [`NodeClient`] is the child's side of a connection. [`Request`] and [`Response`] are the lines.
+//! [`NodeClient`] is the child's side of a connection. [`Request`] and [`Response`] are the JSON lines in each
+//! direction.
 
 mod client;
 mod error;
@@ -18,11 +19,13 @@ pub use self::error::{ErrorKind, SendError};
 pub use self::request::{AskOptions, Request, hello_line, parse_hello};
 pub use self::response::{Accepted, Response};
 
-/// The variable with the name of the socket. A value that begins with `@` is an abstract name.
+/// The environment variable with the name of the node's Unix socket. A value that begins with `@` names an abstract
+/// socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_NODE_SOCKET";
-/// The variable with the secret by which the node recognizes a run.
+/// The environment variable with the secret by which a child proves to its node which run it is.
 pub const SECRET_VARIABLE: &str = "PANDO_NODE_SECRET";
-/// The most bytes in a line, with its end. The largest payload fits even if JSON escapes every byte of it.
+/// The most bytes in a JSON line, including the newline. The largest payload fits even if JSON escapes every byte of
+/// it.
 pub const MAX_LINE: usize = 8 << 20;
 
 /// Appends a line with its end.
@@ -31,7 +34,8 @@ fn write_line(line: &impl serde::Serialize, to: &mut Vec<u8>) {
     to.push(b'\n');
 }
 
-/// The text field and the base64 field for these bytes. Text that would grow a lot in JSON becomes base64 too.
+/// Encodes bytes for JSON, and returns either text or base64 in the pair `(text, base64)`. It chooses base64 for
+/// invalid UTF-8, and for text with many control characters, whose escapes are long.
 fn encode_bytes(bytes: &crate::types::mail::Payload) -> (Option<String>, Option<String>) {
     let grows = |text: &str| text.bytes().filter(u8::is_ascii_control).count() > 64 + text.len() / 8;
     match std::str::from_utf8(bytes.bytes()) {

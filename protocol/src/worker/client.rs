@@ -65,8 +65,8 @@ pub enum WorkerError {
 pub struct Progress(mpsc::UnboundedSender<String>);
 
 impl Progress {
-    /// Reports progress on this message, which restarts its timeout. This does nothing if the message is already
-    /// settled.
+    /// Reports progress on the message with this id, which restarts its `handling_timeout`. This does nothing if the
+    /// message is already finished.
     pub fn say(&self, id: &str) {
         // The send fails only if the worker has ended.
         _ = self.0.send(id.to_owned());
@@ -94,7 +94,7 @@ pub struct Worker {
     stream: UnixStream,
     lines: Lines,
     waiting: VecDeque<Delivery>,
-    /// The ids of the started messages. The node accepts progress reports only for these.
+    /// The ids of the messages that are started but not finished. The node accepts progress reports only for these.
     in_progress: HashSet<String>,
     /// The outgoing lines. The bytes from `written` on are not written yet.
     output: Vec<u8>,
@@ -104,7 +104,8 @@ pub struct Worker {
     concurrency: usize,
     is_ready: bool,
     is_over: bool,
-    /// Whether the node would take state and follow-ups for unknown fields, and ignore them.
+    /// Whether the node is too old to support state and follow-up messages. Such a node would silently ignore those
+    /// fields.
     is_node_too_old: bool,
     progress: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
 }
@@ -132,15 +133,17 @@ impl Worker {
             concurrency: 1,
             is_ready: false,
             is_over: false,
-            // Every node sets the first variable. Those that know effects also set the second.
+            // Every node sets `PANDO_INCARNATION`. Only nodes that support state and follow-up messages also set
+            // `PANDO_NODE_SOCKET`.
             is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
         })
     }
 
-    /// Sets whether the worker reports when it starts a message. [`Self::run`] then does so by itself, and a caller of
-    /// [`Self::next`] must call [`Self::started`]. The default is false, and the worker then gets one message at a
-    /// time.
+    /// Sets whether the worker tells the node when it starts to handle each message. If so, [`Self::run`] sends these
+    /// reports by itself, but code that uses [`Self::next`] must call [`Self::started`].
+    ///
+    /// The default is false. The node then delivers only one message at a time.
     pub fn starts(mut self, starts: bool) -> Self {
         self.starts = starts;
         self
@@ -154,7 +157,10 @@ impl Worker {
     }
 
     /// Sets the most messages that [`Self::run`] handles at once, at least 1. The default is 1, and a higher value
-    /// implies [`Self::starts`]. If the worker crashes with several started messages, they are retried in halves.
+    /// implies [`Self::starts`].
+    ///
+    /// If the worker crashes while it handles several messages, Pando retries half of them at a time to find the one at
+    /// fault.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
@@ -187,7 +193,8 @@ impl Worker {
         self.run_deliveries(move |delivery| handle(delivery.message, delivery.details)).await
     }
 
-    /// Like [`Self::run`], for a handler that also wants the key and its state as bytes. It may return [`Effects`].
+    /// Like [`Self::run`], for a handler that also wants the message's key and the state of that key as bytes. The
+    /// handler may return [`Effects`] to change the state or send messages.
     pub async fn run_deliveries<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Delivery) -> F,
@@ -258,14 +265,16 @@ impl Worker {
         self.send(&FromWorker::Started { id: id.to_owned() });
     }
 
-    /// Reports that the message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the
-    /// message is still done, and a sender that asked gets an error.
+    /// Reports that the message was handled successfully. If the reply is larger than
+    /// [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the message still counts as done, but a sender that waits for the
+    /// reply gets an error.
     pub fn done(&mut self, id: &str, reply: impl Into<Reply>) {
         let Reply(mut effects) = reply.into();
         let done = if is_plain(&effects) {
             FromWorker::Done { ids: vec![id.to_owned()], reply: effects.reply }
         } else {
-            // The node counts the reply, because only it knows whether the reply is dropped.
+            // Leaves the reply out of the size check. The node may drop the reply, so only the node knows whether its
+            // size counts.
             let reply = effects.reply.take();
             if let Err(failure) = self.check(&effects) {
                 return self.failed(id, &failure);
@@ -276,7 +285,7 @@ impl Worker {
         self.send(&done);
     }
 
-    /// Refuses effects that the node would ignore, or whose line might be too long for it.
+    /// Fails if the node is too old for state and follow-up messages, or if they are too large to send to it.
     fn check(&self, effects: &Effects) -> Result<(), Failure> {
         if self.is_node_too_old {
             return Err(Failure::retry("this node is too old for state and follow-ups: upgrade it"));
@@ -341,8 +350,8 @@ impl Worker {
         Some(delivery)
     }
 
-    /// Marks a message as no longer in progress. Its pending progress reports go first, because the node counts a
-    /// report for a settled message as a protocol error.
+    /// Marks a message as no longer in progress, just before its result is sent. Pending progress reports are sent
+    /// first, because the node treats progress on a finished message as a protocol error.
     fn end_progress(&mut self, id: &str) {
         self.forward_progress();
         self.in_progress.remove(id);
@@ -367,8 +376,8 @@ impl Worker {
         }
     }
 
-    /// Buffers a line. Without [`Self::flush`] the buffer can grow, but the messages that the node has delivered limit
-    /// it.
+    /// Appends a line to the output buffer, and tries to write once the buffer is large. It never waits. The buffer
+    /// still stays bounded, because the node delivers only a limited number of unfinished messages.
     fn send(&mut self, line: &FromWorker) {
         line.write(&mut self.output);
         if self.output.len() - self.written >= WRITE_BYTES

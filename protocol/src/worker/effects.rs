@@ -1,7 +1,7 @@
-//! The fields of a line that carry state, follow-ups and a retry delay.
+//! The JSON fields of a worker's result that carry the new state, follow-up messages and a retry delay.
 //!
-//! A mistake in one of them does not make the line invalid. It settles the message with an error, which would otherwise stay
-//! with its worker until the timeout.
+//! If one of these fields is invalid, the message fails with an error that explains the mistake. Refusing the whole
+//! result instead would leave the message with its worker until `handling_timeout`.
 
 use std::time::Duration;
 
@@ -16,16 +16,17 @@ use crate::types::mail::effects::{Effects, FollowUp, StateChange};
 use crate::types::mail::{Headers, NewMessage, Payload};
 use crate::types::schedule::MAX_DELAY;
 
-/// Reads follow-ups from a sequence of JSON objects, which have the fields of the entries of `send` in a `done` line.
+/// Parses follow-up messages from a sequence of JSON objects. Each object has the same fields as an entry of the list
+/// `send` in a worker's `done` result.
 pub fn parse_follow_ups(json: &[u8]) -> Result<Vec<FollowUp>, String> {
     let objects = serde_json::Deserializer::from_slice(without_bom(json)).into_iter::<FollowUpFields>();
     follow_ups(objects.map(|fields| fields.map_err(|error| error.to_string())))
 }
 
-/// A field of a line whose value has not been read yet.
+/// The raw JSON of an optional field, which is parsed later.
 pub(super) type RawField = Option<Box<RawValue>>;
 
-/// The fields of a `done` line that make it more than a plain result.
+/// The unparsed fields of a worker's `done` result that change the state of the key or send follow-up messages.
 pub(super) struct EffectFields {
     pub(super) state: RawField,
     pub(super) state_base64: RawField,
@@ -38,7 +39,8 @@ impl EffectFields {
         self.state.is_none() && self.state_base64.is_none() && self.delete_state.is_none() && self.send.is_none()
     }
 
-    /// The effects without a reply. The sizes are not checked, because the reply may yet be dropped.
+    /// Parses the change of state and the follow-up messages. It does not check sizes, because the total includes the
+    /// reply, which the node may still drop.
     pub(super) fn read(self) -> Result<Effects, String> {
         let deletes = field("delete_state", self.delete_state)? == Some(true);
         let state = match (state(self.state, self.state_base64)?, deletes) {
@@ -65,7 +67,7 @@ pub(super) fn names_a_target(send: &RawField) -> bool {
     entries.is_some_and(|entries| entries.iter().any(|entry| has_target(entry)))
 }
 
-/// Whether the effects hold at most a reply, so that a plain `done` line is enough.
+/// Whether the effects neither change the state nor send messages, so that a `done` result needs no fields for them.
 pub(super) fn is_plain(effects: &Effects) -> bool {
     effects.state == StateChange::Keep && effects.follow_ups.is_empty()
 }
@@ -100,7 +102,7 @@ pub(super) fn duration(name: &str, millis: f64) -> Result<Duration, String> {
     Ok(Duration::from_millis(millis.ceil() as u64))
 }
 
-/// Rounds up, so that a short time does not become zero.
+/// Converts a duration to milliseconds. It rounds up, so that a short time does not become zero.
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
@@ -110,7 +112,8 @@ fn follow_ups(all: impl Iterator<Item = Result<FollowUpFields, String>>) -> Resu
     read.map(|(index, one)| one.map_err(|why| format!("follow-up {}: {why}", index + 1))).collect()
 }
 
-/// Unknown fields are refused. With a misspelled key or delay, the message would run at the wrong time.
+/// The JSON form of a follow-up message. Unknown fields are refused, because ignoring a misspelled `key` or `delay_ms`
+/// would run the message at the wrong time.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the field \"to\"")]
 struct FollowUpFields {
@@ -159,7 +162,8 @@ impl Serialize for FollowUpObject<'_> {
         let mut rest = message.clone();
         let (headers, (key, expiry)) = match rest.take_key_and_expiry() {
             Ok(taken) => (&rest.headers, taken),
-            // The node finds the same mistake in the headers, and reports it.
+            // The key or expiry is invalid. The headers that hold them are sent unchanged, so that the node finds the
+            // mistake and reports it.
             Err(_) => (&message.headers, (None, None)),
         };
         if let Some(key) = key {

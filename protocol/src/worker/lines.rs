@@ -1,8 +1,8 @@
-//! Splits a byte stream into lines, and never buffers more than the limit of one line.
+//! Splits a byte stream into lines of limited length. A longer line is dropped instead of being buffered.
 
 use crate::types::input::without_bom;
 
-/// A buffer that has grown beyond this is freed once it is empty.
+/// If the line buffer has grown beyond this capacity, it is freed as soon as it is empty.
 const IDLE_CAPACITY: usize = 512 << 10;
 
 /// A buffer that splits the pushed bytes into lines.
@@ -12,10 +12,10 @@ pub struct Lines {
     bytes: Vec<u8>,
     /// The offset of the first line that has not been returned yet.
     from: usize,
-    /// The offset up to which the buffer has been searched for the end of that line.
+    /// The offset up to which `bytes` has been searched for the next newline.
     scanned: usize,
-    /// The bytes of an oversized line that were dropped since the last `TooLong`. It is `None` while the line is within
-    /// the limit.
+    /// Set while the rest of an oversized line is being dropped. It counts the bytes that were dropped since `TooLong`
+    /// was last returned.
     skipped: Option<usize>,
 }
 
@@ -24,7 +24,8 @@ pub struct Lines {
 pub enum Line<'l> {
     /// A complete line.
     Whole(&'l [u8]),
-    /// A line that is too long, and is dropped. A very long line yields this once for each multiple of the limit.
+    /// A line that exceeds the length limit, and is dropped. A very long line yields this again each time that it grows
+    /// by that limit.
     TooLong,
 }
 
@@ -45,7 +46,8 @@ impl Lines {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Call this at the end of the stream. A last line without a line end then counts if it ends like a JSON object.
+    /// Marks the end of the stream. If the last line has no newline but ends with `}`, as a JSON object does, it is
+    /// then returned as a complete line.
     pub fn finish(&mut self) {
         if self.bytes.trim_ascii_end().ends_with(b"}") {
             self.push(b"\n");
@@ -73,7 +75,8 @@ impl Lines {
         }
     }
 
-    /// Drops the unfinished line if it is too long. Returns whether it has exceeded the limit once more.
+    /// Drops the buffered part of the unfinished line if that line is too long. Returns whether to report `TooLong`,
+    /// which happens once for every `limit` bytes that are dropped.
     fn unfinished(&mut self) -> bool {
         let length = self.bytes.len() - self.from;
         self.scanned = self.bytes.len();

@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::types::mail::Payload;
 use crate::types::mail::effects::Effects;
 
-/// The result of a handler that has succeeded: a reply for the sender that asked, or whole [`Effects`].
+/// The result of a handler that has succeeded. It holds a reply for the sender, and can also hold the other
+/// [`Effects`]: a new state and follow-up messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reply(pub(super) Effects);
 
@@ -44,14 +45,17 @@ impl Failure {
         Self { error: error.to_string(), consequence: Consequence::Reject }
     }
 
-    /// The worker itself is broken. The message goes back uncharged, and the worker takes no further ones:
-    /// [`Worker::run`](super::Worker::run) finishes the messages in progress and returns. Exit with an error afterwards.
+    /// A failure of the worker itself, and not of the message. The message returns to the mailbox without being charged
+    /// an attempt.
+    ///
+    /// The worker takes no further messages, so [`Worker::run`](super::Worker::run) finishes those in progress and
+    /// returns. The program should then exit with an error.
     pub fn quit() -> Self {
         Self { error: String::new(), consequence: Consequence::Quit }
     }
 
-    /// Like [`Self::quit`], but the message has run and may be at fault. The worker keeps it, so the exit that must
-    /// follow counts as a crash on it.
+    /// Stops the worker like [`Self::quit`], but the message has run and may be at fault. The message is not returned
+    /// to the mailbox. The program must exit afterwards, and Pando then treats that exit as a crash on this message.
     pub fn crash() -> Self {
         Self { error: String::new(), consequence: Consequence::Crash }
     }

@@ -86,7 +86,8 @@ pub struct Incoming<B, S = ()> {
     pub id: String,
     /// The number of charged attempts, plus one.
     pub attempt: u32,
-    /// Whether the message may have run before, also in a run that was not charged.
+    /// Whether the message may have been handled before. This includes interrupted runs that did not count as an
+    /// attempt.
     pub redelivered: bool,
     /// The headers.
     pub headers: Headers,
@@ -108,7 +109,8 @@ impl<B, S> Incoming<B, S> {
         Ok(Outgoing { follow_ups: &self.follow_ups, index: follow_ups.len() - 1 })
     }
 
-    /// Starts the mailbox's `handling_timeout` again. The library never does that by itself, because it would hide a hang.
+    /// Reports progress on this message, which restarts the mailbox's `handling_timeout`. The library never reports
+    /// progress by itself, because a handler that hangs would then never time out.
     pub fn progress(&self) {
         if let Some(progress) = &self.progress {
             progress.say(&self.id);
@@ -164,7 +166,8 @@ impl Outgoing<'_> {
     }
 }
 
-/// Runs the handler for one message. Returns its result, and the effects, which have that result as their reply.
+/// Runs the handler for one message. Returns the handler's result, and the effects to report to the node: that result
+/// as a JSON reply, the change of state and the follow-up messages.
 pub(super) async fn handle<B, S, R>(
     handler: &impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
     delivery: Delivery,
@@ -179,7 +182,8 @@ where
     let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
         .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
     let state: S = read_state(state.as_ref())?;
-    // The stored bytes may be formatted differently, so the comparison uses the state as this type writes it.
+    // Serializes the state now, to detect later whether the handler has changed it. The stored bytes cannot serve for
+    // that, because their JSON may be formatted differently.
     let before = to_json("the state", &state)?;
     let redelivered = details.redelivered;
     let follow_ups = RefCell::default();
@@ -192,7 +196,8 @@ where
     let state = match message.is_state_deleted {
         true if after == to_json("the state", &S::default())? => StateChange::Delete,
         false if after == before => StateChange::Keep,
-        // JSON has no NaN, for example. Such a state would fail every later message of the key.
+        // Stores the new state only if it can be parsed again. For example, a NaN is written as `null`, which is not a
+        // valid float. Such a state would fail every later message of the key.
         _ => match serde_json::from_slice::<S>(&after) {
             Ok(_) => StateChange::Replace(after.into()),
             Err(error) => return Err(Failure::retry(format!("the new state could not be read again: {error}"))),
@@ -205,7 +210,8 @@ where
     Ok((result, Effects { reply, state, follow_ups: message.follow_ups.into_inner() }))
 }
 
-/// A state that does not fit is no fault of the message, so the message is retried.
+/// Parses the stored state of a key, or returns the default if there is none. A state that cannot be parsed is not the
+/// fault of the message, so the failure lets the message be retried.
 pub(super) fn read_state<S: Default + DeserializeOwned>(state: Option<&Payload>) -> Result<S, Failure> {
     let Some(state) = state.filter(|_| size_of::<S>() > 0) else { return Ok(S::default()) };
     serde_json::from_slice(state.bytes())

@@ -28,18 +28,19 @@ pub struct Message {
     pub headers: Headers,
 }
 
-/// The fields in the line of a message that [`Message`] does not have.
+/// Further facts that a node sends with a message, beyond the fields of [`Message`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessageDetails {
-    /// Whether a sender waits for the reply. Older nodes never say so.
+    /// Whether a sender waits for the reply. It is always false on older nodes.
     pub asked: bool,
-    /// Whether the message may have run before. A run that a stop or a node loss cut short does not raise `attempt`.
+    /// Whether the message may have been handled before. `attempt` cannot show that, because it does not rise if a stop
+    /// or a node loss interrupts the handler.
     pub redelivered: bool,
 }
 
 impl MessageDetails {
-    /// Appends the line of a message with these details, with its end.
+    /// Appends the message with these details to `to`, as one line of JSON including the newline.
     pub fn write(self, message: &Message, to: &mut Vec<u8>) {
         write(&MessageLine { details: self, ..MessageLine::of(message) }, to);
     }
@@ -60,7 +61,8 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Wraps a message as the cluster delivers it. The values of its reserved headers move into the other fields.
+    /// Builds a delivery from a message in the cluster's internal form. That form carries the key, the state and the
+    /// redelivery flag as reserved headers, which this moves into their own fields.
     pub fn new(mut message: Message) -> Self {
         let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
         let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
@@ -73,7 +75,8 @@ impl Delivery {
         write(&MessageLine { message, details: *details, key: key.as_deref(), state: state.as_ref() }, to);
     }
 
-    /// Reads a line to a worker. The inner error is a line that is no message.
+    /// Parses a line of JSON from the node. The outer error means that the line is invalid. The inner error holds a
+    /// valid line that is not a message, such as `stop`.
     pub(super) fn parse(line: &[u8]) -> Result<Result<Self, ToWorker>, String> {
         let mut fields = LineFields::parse(line)?;
         let details =
@@ -201,15 +204,17 @@ impl FromWorker {
         write(self, to);
     }
 
-    /// Reads a line without its end. A `done` whose state or follow-ups cannot be read rejects its message.
+    /// Parses a line of JSON from a worker, without its newline. If a `done` has an invalid state or invalid follow-up
+    /// messages, it is returned as a failure without retry, so its message becomes a dead letter.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         Self::from_fields(LineFields::parse(line)?)
     }
 
     /// Reads a line as a node does. `has_key` says whether the message with an id has a key.
     ///
-    /// A worker may use the names of the fields for state and follow-ups for its own data. So they count only if the
-    /// message has a key, or if `send` has an entry with `to`. The flag in the result says that they were left out.
+    /// Workers may add fields of their own to a `done` line, and could use names such as `state` or `send` for
+    /// unrelated data. So the fields for state and follow-up messages take effect only if the message has a key, or if
+    /// `send` has an entry with `to`. Otherwise they are ignored, and the returned flag is true.
     pub fn parse_for(line: &[u8], has_key: impl Fn(&str) -> bool) -> Result<(Self, bool), String> {
         let mut fields = LineFields::parse(line)?;
         let LineFields { kind, id, ids, state, state_base64, delete_state, send, .. } = &mut fields;
@@ -302,7 +307,7 @@ fn has_entries(list: &RawField) -> bool {
     list.as_ref().is_some_and(|list| list.get() != "[]")
 }
 
-/// The fields of all kinds of lines. A missing or null field is `None`.
+/// The JSON fields of everything that a worker and its node send to each other. A missing or null field is `None`.
 #[derive(Deserialize)]
 struct LineFields {
     #[serde(rename = "type")]
@@ -341,7 +346,7 @@ impl LineFields {
         if is_wide_text(line) {
             return Err("this line is UTF-16: write UTF-8".into());
         }
-        // A struct would be read from an array too.
+        // Requires a JSON object, because serde would also fill the struct from an array.
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err("this is no JSON object".into());
         }
@@ -392,7 +397,8 @@ pub(super) fn bytes(
     Ok(Some(found))
 }
 
-/// Cuts a reply that is too large. The one byte too many tells the cluster to drop it and to inform the sender.
+/// Cuts an oversized reply to one byte more than `MAX_PAYLOAD`. That is still too large, so the cluster drops the reply
+/// and informs the sender, but the rest of it need not be transferred.
 fn cut(reply: Payload) -> Payload {
     if reply.len() > MAX_PAYLOAD { reply.bytes()[..=MAX_PAYLOAD].to_vec().into() } else { reply }
 }
@@ -415,7 +421,7 @@ impl<'m> MessageLine<'m> {
         Self { message, details: MessageDetails::default(), key: None, state: None }
     }
 
-    /// Details that have their default value are left out.
+    /// Writes the JSON fields of the message. `redelivered` and `asked` are left out if they are false.
     fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
         let Message { id, attempt, life, payload, headers } = self.message;
         let MessageDetails { asked, redelivered } = &self.details;
@@ -524,7 +530,8 @@ fn write_reply<M: SerializeMap>(line: &mut M, reply: Option<&Payload>) -> Result
     }
 }
 
-/// Writes bytes as text, unless base64 is shorter. Older nodes accept only lines up to the length of base64.
+/// Writes bytes as a text field, or as a base64 field if that is shorter. Older nodes limit the length of a line to
+/// what base64 needs, so they could refuse heavily escaped text.
 pub(super) fn write_compactly<M: SerializeMap>(
     line: &mut M,
     names: [&str; 2],

@@ -9,10 +9,12 @@ use crate::types::ids::Path;
 
 /// The most bytes in the state of a key.
 pub const MAX_STATE: usize = 64 << 10;
-/// The most bytes in the reply, the state and the follow-ups of one `done` together. See [`Effects::weight`].
+/// The most bytes in the effects of one handled message: its reply, the new state of its key and the messages that it
+/// sends, all together. See [`Effects::weight`].
 pub const MAX_EFFECTS: usize = 2 << 20;
-/// The bytes that a header of a follow-up counts beside its name and value. Without this, many tiny headers could
-/// overflow a frame.
+/// The bytes that each header of a follow-up message adds to [`Effects::weight`], beside its name and value. Encoding a
+/// header takes extra bytes, so many tiny headers could otherwise pass the size check and still overflow a network
+/// frame.
 const HEADER_OVERHEAD: usize = 18;
 
 /// Everything that takes effect together if a handler succeeds.

@@ -58,7 +58,8 @@ pub enum Reply {
     Written(Vec<Result<Changed, Rejection>>),
     /// The answer to [`Call::Files`](super::Call::Files).
     Files(FileReply),
-    /// The program that is installed on a node's machine. It accepts the node's settings.
+    /// The build of the `pando-node` program that is installed on a node's machine. The node has checked that this
+    /// program accepts its settings.
     Installed(Build),
     /// The answer to [`Call::Task`](super::Call::Task).
     Task(crate::types::task_streams::TaskReply),
@@ -105,8 +106,8 @@ pub enum Found {
     DeadLetters {
         /// One page of the letters.
         letters: Vec<DeadLetterRow>,
-        /// The number of letters that match the query, regardless of its limit. With a filter this is exact on the
-        /// first page, and an upper bound on later ones.
+        /// The number of dead letters that match the query, including those beyond this page. If the query has a
+        /// filter, the number is exact only on the first page, and an upper bound on later ones.
         total: u64,
     },
     /// What became of a message.
@@ -136,7 +137,7 @@ pub enum Found {
     Spec(Box<TreeSpec>),
     /// The progress of the updates and moves in a tree.
     Deployment(Box<Deployment>),
-    /// The proposed moves. Those of pool workers come first.
+    /// The proposed moves of children to other nodes. The moves of pool workers come first.
     Moves(Vec<Move>),
     /// Revoked certificates in order of name.
     Revocations(Vec<Revocation>),
@@ -177,7 +178,8 @@ pub enum Item {
     Failed(Rejection),
     /// A remark about the stream, for example that a node's logs cannot be reached or that events are no longer stored.
     Note(String),
-    /// Says where the lines of a node begin. Only a client that sent [`crate::logs::LogReadOptions`] gets it.
+    /// Gives the position from which a node's logs are streamed, so that the client can resume a broken stream. Only a
+    /// client that sent [`crate::logs::LogReadOptions`] gets this item.
     LogStart {
         /// The node.
         node: NodeName,

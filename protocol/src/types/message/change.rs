@@ -23,12 +23,12 @@ pub struct Write {
     pub client: ClientId,
     /// The number of the write. Each client counts from 1 without gaps.
     pub sequence: u64,
-    /// The lowest sequence number for which the client still waits for a reply. The cluster forgets the replies below
-    /// it.
+    /// The lowest sequence number for which the client still waits for a reply. The cluster stores replies to answer
+    /// retries, and forgets those below this number.
     pub lowest_unanswered: u64,
     /// The change to apply.
     pub change: Change,
-    /// The author, for events. The node that the client asks fills it in.
+    /// The author of the change, as events show it. The node that receives the request fills this in.
     #[serde(default, with = "added::WriteAuthor")]
     pub by: Option<Arc<str>>,
 }
@@ -46,8 +46,8 @@ pub enum Change {
     Stop(Path),
     /// Stops and starts a member, and resets its restart budget and backoff. This also recovers a failed tree.
     Restart(Path),
-    /// Places no more children on a node, and moves its children to other nodes as these have free slots. The node
-    /// stays drained across its restarts.
+    /// Places no more children on a node, and moves its children to other nodes as soon as those have free capacity.
+    /// The node stays drained across its restarts.
     Drain(NodeName),
     /// Lets a drained node take children again. Children that have not moved yet stay.
     Undrain(NodeName),
@@ -55,12 +55,13 @@ pub enum Change {
     RemoveNode(NodeName),
     /// Stops a member like [`Self::Stop`], and marks it in all output as dangerous to start.
     Quarantine(Path),
-    /// Forgets a node whose machine an operator has declared dead. Children that outlived its lease count as ended, and
-    /// start elsewhere. This is refused while the node may still hold a lease.
+    /// Forgets a node whose machine an operator has declared dead. Children whose `on_disconnect` let them run on
+    /// without a lease now count as ended, and start elsewhere. This is refused while the node may still hold a lease.
     RemoveDeadNode(NodeName),
-    /// As [`Self::Apply`], and says what becomes of the messages of mailboxes that are not in the spec any more.
+    /// Works like [`Self::Apply`], and also says what happens to the remaining messages of mailboxes that the new spec
+    /// removes.
     ApplyLeaving(TreeSpec, Leftover),
-    /// As [`Self::Delete`], and says what becomes of the messages of its mailboxes.
+    /// Works like [`Self::Delete`], and also says what happens to the remaining messages in the tree's mailboxes.
     DeleteLeaving(TreeName, Leftover),
     /// Gives a pool another number of workers, until its spec is applied again.
     Scale {
@@ -76,11 +77,12 @@ pub enum Change {
         /// The messages. There may be at most [`crate::mail::MAX_BATCH`], with [`crate::mail::MAX_BATCH_BYTES`]
         /// together.
         messages: Vec<NewMessage>,
-        /// The only client that may read the reply, by the name in its certificate. That needs exactly one message.
-        /// With `None`, no reply is stored.
+        /// Set if the sender asks for a reply, which is possible only for a single message. The value is the name in
+        /// the certificate of the only client that may read the reply. With `None`, no reply is stored.
         asks: Option<NodeName>,
     },
-    /// Stops deliveries from a mailbox until it is resumed. Workers still settle the messages that they hold.
+    /// Stops deliveries from a mailbox until it is resumed. Workers still finish the messages that they have already
+    /// received.
     Pause(Path),
     /// Resumes deliveries from a paused mailbox.
     Resume(Path),
@@ -117,7 +119,7 @@ pub enum Change {
         tree: TreeName,
         /// The number of the spec; `None` for the previous one.
         to: Option<u64>,
-        /// What becomes of the messages of mailboxes that this spec does not have.
+        /// What happens to the remaining messages of mailboxes that the earlier spec does not have.
         leftover: Leftover,
     },
     /// Takes one step of restoring a backup.
@@ -138,20 +140,23 @@ pub enum Change {
         /// At most 1,000 ids, or `None` for all scheduled messages.
         ids: Option<Vec<String>>,
     },
-    /// Spawns or ends the child of a template, or renews a task.
+    /// Spawns or removes a dynamic child, or keeps a one-off task alive.
     OnDemand(OnDemandChange),
     /// Runs, pauses or resumes a job.
     Job(Path, JobAction),
-    /// Deletes the state of keys. It is refused if one of them has no state, or if a worker holds one of its messages.
+    /// Deletes the stored state of keys. The request is refused if one of the keys has no state, or if a worker holds a
+    /// message with one of the keys.
     DeleteStates {
         /// The mailbox of the keys.
         from: Path,
         /// At most 1,000 keys, or `None` for all keys.
         keys: Option<Vec<String>>,
     },
-    /// Sends messages with keys or expiries, or for a child. Older nodes refuse it, so they cannot ignore a key.
+    /// Sends messages that have keys or expiry times, or sends on behalf of a child. This is a separate variant so that
+    /// older nodes refuse the request, instead of ignoring the keys.
     SendWith(Box<Sending>),
-    /// Moves children in turn, or reverts a tree with the sizes of its pools.
+    /// A planned change, such as moving children to other nodes one after another, or reverting a tree together with
+    /// the sizes of its pools.
     Planned(PlannedChange),
 }
 
@@ -184,11 +189,12 @@ pub struct Difference {
     pub what: DifferenceKind,
     /// The spec keys that differ. The list is empty unless the member's spec changes.
     pub keys: Vec<String>,
-    /// Why the member does not start yet. If it is `Changed`, this is a supervisor above it that is down. Otherwise it
-    /// is one of the removed children that must end first.
+    /// The other member that keeps this member from starting. If `what` is `Changed`, it is a supervisor above this
+    /// member that is down. Otherwise it is a removed child that must end first.
     #[serde(default, with = "added::WaitsFor")]
     pub waits_for: Option<Path>,
-    /// If the change waits for its turn in a rolling update: how many processes that update replaces at a time.
+    /// The number of processes that a rolling update replaces at a time. It is set only if this member waits for its
+    /// turn in such an update.
     #[serde(default, with = "added::DifferencePace")]
     pub at_once: Option<u32>,
 }

@@ -11,9 +11,10 @@ use crate::types::ids::{NodeName, Path};
 /// A place in the log of one child on one node. It does not depend on the clock, and rotation does not change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// Identifies an unbroken sequence of log files. A new one begins if somebody removes or empties the newest file.
+    /// Identifies an unbroken sequence of rotated log files. A new sequence begins if somebody removes or empties the
+    /// newest file.
     pub series: u32,
-    /// The bytes since the start of that sequence of files.
+    /// The number of bytes since the start of the log files that `series` identifies.
     pub offset: u64,
 }
 
@@ -37,10 +38,11 @@ pub struct LogReadOptions {
 /// The point at which a broken stream of log lines continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogResume {
-    /// The positions of the nodes that have answered before.
+    /// How far the client has read the logs of each node that answered before the stream broke.
     pub positions: BTreeMap<NodeName, LogPositions>,
-    /// When the client began to follow the logs. Nodes without a position send all lines since then.
+    /// When the client began to follow the logs. Nodes that are missing from `positions` send all lines since then.
     pub began: Duration,
-    /// The `tail` of the first request. Nodes without a position send at least this many lines.
+    /// The number of recent lines that the original request asked for. Nodes that are missing from `positions` send at
+    /// least this many.
     pub tail: u32,
 }

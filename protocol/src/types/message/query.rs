@@ -49,8 +49,8 @@ pub enum Query {
         letters: Letters,
         /// Selects only letters with a higher number than this.
         after: u64,
-        /// The most letters to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page
-        /// is the end.
+        /// The most dead letters to return. A page holds at most 1,000, and fewer if they are large. So a short page
+        /// does not mean that the list has ended, but an empty page does.
         limit: u32,
         /// Whether to include headers, payloads and the standard error of workers.
         whole: bool,
@@ -62,7 +62,7 @@ pub enum Query {
         /// The id of the letter.
         id: String,
     },
-    /// What became of a message that was sent with `asks`: [`Found::Asked`].
+    /// The outcome of a message whose sender asked for a reply: [`Found::Asked`].
     Asked {
         /// The mailbox.
         of: Path,
@@ -71,7 +71,8 @@ pub enum Query {
         /// The client that asked, by the name in its certificate.
         by: NodeName,
     },
-    /// The first row of each tree: [`Found::Tree`]. Nodes of the first release answer with [`Rejection::BadRequest`].
+    /// The root supervisor of each tree: [`Found::Tree`]. Nodes of the first release do not know this query, and answer
+    /// with [`Rejection::BadRequest`].
     Roots,
     /// Messages that wait or are in flight, in order of number: [`Found::Messages`].
     Messages {
@@ -79,7 +80,8 @@ pub enum Query {
         of: Path,
         /// Selects only messages with a higher number than this.
         after: u64,
-        /// The most to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page is the end.
+        /// The most messages to return. A page holds at most 1,000, and fewer if they are large. So a short page does
+        /// not mean that the list has ended, but an empty page does.
         limit: u32,
         /// Whether to include headers, whole payloads and attempts.
         whole: bool,
@@ -104,16 +106,18 @@ pub enum Query {
         of: Path,
         /// The due time and the number of the last message of the previous page.
         after: (u64, u64),
-        /// The most to return, as for [`Self::Messages`].
+        /// The most messages to return in one page, as for [`Self::Messages`].
         limit: u32,
         /// Whether to include headers and whole payloads.
         whole: bool,
     },
     /// Where the processes at and below a path run and listen: [`Found::Instances`].
     Where(Option<Path>),
-    /// The id of the cluster: [`Found::ClusterId`]. Only nodes that know version 7 of the rules can read this query.
+    /// The id of the cluster: [`Found::ClusterId`]. Only nodes that support version 7 of the replicated state machine
+    /// can decode this query.
     ClusterId,
-    /// The troubles that the asked voter knows of: [`Found::Troubles`]. It needs no leader.
+    /// The faults that the answering voter knows of, such as slow disks or wrong clocks: [`Found::Troubles`]. This
+    /// query needs no leader.
     Troubles,
     /// The jobs at and below a path, or all: [`Found::Jobs`].
     Jobs(Option<Path>),
@@ -123,7 +127,7 @@ pub enum Query {
         of: Path,
         /// Only the keys after this one. It is empty for the first page.
         after: String,
-        /// The most to return, as for [`Self::Messages`].
+        /// The most keys to return in one page, as for [`Self::Messages`].
         limit: u32,
         /// Whether to include whole states.
         whole: bool,
@@ -146,7 +150,7 @@ pub enum Query {
     },
     /// The progress of the updates and moves at and below a path: [`Found::Deployment`].
     Deployment(Path),
-    /// The moves that would reach a goal: [`Found::Moves`].
+    /// The moves of children that would rebalance the cluster or take pool workers off a node: [`Found::Moves`].
     Moves(MoveGoal),
     /// All tokens with their exact roles: [`Found::Tokens`].
     AllTokens,

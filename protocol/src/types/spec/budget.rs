@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::{Backoff, ChildSpec, ExitAction, Intensity, MAX_MAX_RESTARTS, Restart, Work};
 
-/// The most crashes that `children` can have in one window, if these are too few to exhaust their supervisor's budget.
-/// Returns `None` if the budget can be exhausted, or if something other than the backoff prevents that.
+/// Detects a supervisor's restart budget that can never be exhausted, because the backoff delays let too few crashes
+/// fit into its window. Returns the most crashes that `children` can have in one window in that case. Returns `None` if
+/// the budget can be exhausted, or if something other than the backoff prevents that.
 ///
-/// In doubt, the result is `None`. A supervisor or a child with its own budget counts like any child, although each
-/// crash that it passes upwards takes more than one delay.
+/// The estimate errs towards `None`. It assumes that a nested supervisor, or a child with its own budget, can fail
+/// after every single delay, although it really needs several crashes to fail once.
 pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[ChildSpec]) -> Option<u32> {
     if is_refused_already(max_restarts, within) {
         return None;
@@ -39,7 +40,8 @@ pub(super) fn most_crashes_alone(max_restarts: u32, within: Duration, child: &Ch
     (most <= max_restarts).then_some(most)
 }
 
-/// Whether the budget's values are out of range. That mistake is reported instead, because it is more precise.
+/// Whether the restart budget's values are out of range. Another check reports that more precisely, so such a budget is
+/// not also reported as impossible to exhaust.
 fn is_refused_already(max_restarts: u32, within: Duration) -> bool {
     max_restarts > MAX_MAX_RESTARTS || within.is_zero()
 }
@@ -61,7 +63,7 @@ fn is_restarted(child: &ChildSpec) -> bool {
     child.restart != Restart::Temporary || by_rule
 }
 
-/// The most consecutive restarts, up to `enough`, that fit into less than `within`.
+/// The most consecutive restarts whose backoff delays add up to less than `within`. The result is at most `enough`.
 fn restarts_within(enough: u32, within: Duration, backoff: &Backoff) -> u32 {
     let sums = Sums::of(backoff, enough);
     let mut fits = 0;
@@ -94,9 +96,10 @@ impl Sums {
         Self { of_first, reset_after: backoff.reset_after }
     }
 
-    /// The least time that this many consecutive restarts take. A run that stays healthy for `reset_after` resets the
-    /// backoff, which may be quicker than waiting for the long delays. Delays only grow, so evenly spaced resets are
-    /// quickest.
+    /// The least time that this many consecutive restarts of one child can take.
+    ///
+    /// A run that stays healthy for `reset_after` resets the backoff, which may be quicker than waiting for the long
+    /// delays. So this tries each number of resets. Delays only grow, so it is quickest to space the resets evenly.
     fn least(&self, restarts: u32) -> Duration {
         let mut least = self.first(restarts);
         for rows in 2..=restarts {
@@ -129,7 +132,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Delays of 50, 100, 200 ms … at their shortest: 100 ms up to a cap of 1 s, jitter 50.
+    /// A backoff from 100 ms up to 1 s with a jitter of 50%. Its shortest delays are 50, 100, 200 ms and so on.
     fn slow() -> Backoff {
         Backoff { base: millis(100), ..Backoff::default() }
     }
@@ -167,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_budget_ends_being_spendable_where_its_shortest_delays_fill_the_window() {
-        // Three restarts wait 50 + 100 + 200 ms. A crash counts while it is less than the window away.
+        // Three restarts wait at least 50 + 100 + 200 = 350 ms. So four crashes fit only into a window that is longer
+        // than 350 ms.
         let children = [process(slow())];
         assert_eq!(most_crashes(3, millis(351), &children), None);
         assert_eq!(most_crashes(3, millis(350), &children), Some(3));
@@ -177,7 +181,8 @@ mod tests {
 
     #[test]
     fn children_crash_side_by_side() {
-        // Four crashes of two children: each restarts once, after 50 ms. That is less than ceil(3 / 2) delays.
+        // A budget of 3 restarts is exhausted by four crashes. Two children need only one delay of 50 ms for that,
+        // because each crashes twice and their delays overlap.
         let children = [process(slow()), process(slow())];
         assert_eq!(most_crashes(3, millis(51), &children), None);
         assert_eq!(most_crashes(3, millis(50), &children), Some(2));
@@ -194,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_healthy_run_makes_the_delays_short_again() {
-        // Without reset 25 + 250 + 2500 ms; with a reset after each crash 25 + (10 + 25) + (10 + 25).
+        // Without a reset of the backoff, three restarts take 25 + 250 + 2500 = 2775 ms. If a healthy run of 10 ms
+        // resets it each time, they take 25 + (10 + 25) + (10 + 25) = 95 ms.
         let backoff = Backoff { base: millis(50), cap: millis(5_000), factor: 10, ..slow() };
         let quickly_healthy = Backoff { reset_after: millis(10), ..backoff };
         assert_eq!(most_crashes(3, millis(2_775), &[process(backoff)]), Some(3));
@@ -215,7 +221,8 @@ mod tests {
     fn a_child_that_never_charges_its_supervisor_spends_nothing() {
         let unlimited = changed(process(slow()), |spec| spec.intensity = Some(Intensity::Unlimited));
         assert_eq!(most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]), Some(1));
-        // If no child charges the budget, the backoff is not the reason why it is never exhausted.
+        // No child charges the supervisor's budget here. The backoff is then not the reason why the budget is never
+        // exhausted, so nothing is reported.
         assert_eq!(most_crashes(1, millis(50), &[unlimited]), None);
     }
 

@@ -37,9 +37,9 @@ pub struct SpecMistake {
 }
 
 impl TreeSpec {
-    /// Checks everything that the types cannot enforce: limits, duplicate names, and budgets that can never be
-    /// exhausted. Both the reader of files and the cluster call this, so a spec from the network meets the same rules.
-    /// It never panics.
+    /// Checks everything that the types cannot enforce: limits, duplicate names, and restart budgets that can never be
+    /// exhausted. It never panics. Both the parser of spec files and the cluster call it, so a spec from the network
+    /// gets the same checks as one from a file.
     ///
     /// The error lists 1 to 1,000 mistakes, in the order of the spec.
     pub fn check(&self) -> Result<(), Vec<SpecMistake>> {
@@ -163,7 +163,8 @@ impl Check {
         self.intensity(at, pool.intensity);
         self.process(at, &pool.process);
         self.ports(at, &pool.process, Some(pool.count));
-        // The count is checked first, because a supervisor with billions of children would not fit into memory.
+        // `as_supervisor` creates one child for each worker. So the size of the pool is checked first, because billions
+        // of children would not fit into memory.
         if pool.count as usize <= MAX_MEMBERS
             && let Intensity::Limited { max_restarts, within } = pool.intensity
             && let Some(supervisor) = child.as_supervisor()
@@ -304,7 +305,8 @@ impl Check {
 }
 
 impl Backoff {
-    /// The refusal of a cap that is below the base. `cap_name` and `base_name` introduce the two values.
+    /// The error text for a backoff whose cap is below its base. `cap_name` and `base_name` are the names by which the
+    /// text calls the two values.
     pub(crate) fn cap_below_base(&self, cap_name: &str, base_name: &str) -> String {
         format!("{cap_name} {} is below {base_name} {}: raise cap or lower base", Written(self.cap), Written(self.base))
     }
@@ -326,7 +328,7 @@ impl fmt::Display for Written {
     }
 }
 
-/// The most mistakes that are listed, so that the refusal of any spec fits into a frame.
+/// The most mistakes that are reported for one spec, so that the refusal always fits into a network frame.
 const MAX_MISTAKES: usize = 1_000;
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The most networks in one `service.allow`. Every node gets all of them with each change of the routes.
+/// The most networks in one `service.allow`. The list must stay short, because it is sent to every node whenever the
+/// routes of services change.
 pub const MAX_NETWORKS: usize = 64;
 
 /// A range of IP addresses, such as `10.0.0.0/8`. Use [`str::parse`] to make one.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{SpecMistake, SupervisorSpec, TreeSpec, Work};
 use crate::types::ids::{Path, TreeName};
 
-/// Something that happens to a member, and that can be waited for.
+/// An event in the start of a member that other members can wait for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Milestone {
     Starts(Path),
@@ -18,7 +18,8 @@ type Waits = BTreeMap<Milestone, Vec<Milestone>>;
 /// The most members of a cycle that a refusal names.
 const SHOWN: usize = 12;
 
-/// Finds a cycle that `spec` would close. `other` returns the specs of the trees that it depends on.
+/// Finds a cycle of start dependencies that applying `spec` would create. `other` looks up the specs of the other trees
+/// on which it depends.
 pub fn find_cycle<'s>(spec: &'s TreeSpec, other: impl Fn(&TreeName) -> Option<&'s TreeSpec>) -> Option<SpecMistake> {
     let after = &spec.policies.after;
     after.keys().next()?;
@@ -71,7 +72,8 @@ fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
     }
 }
 
-/// A depth-first search with its own stack, because a chain of dependencies can be very long.
+/// Finds a cycle in `waits` by a depth-first search from `starts`. It uses an explicit stack, because recursion could
+/// overflow on a long chain of dependencies.
 fn search(waits: &Waits, starts: Vec<Milestone>) -> Option<Vec<Path>> {
     let mut entered = BTreeSet::new();
     let mut left = BTreeSet::new();

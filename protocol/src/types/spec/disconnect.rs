@@ -9,7 +9,7 @@ use super::Shutdown;
 use super::check::Written;
 use crate::types::codec::table as added;
 
-/// The shortest `stop_after`. With less, a single late renewal would stop the child.
+/// The shortest allowed `stop_after`. With less, a single late renewal of the node's lease would stop the child.
 pub const MIN_STOP_AFTER: Duration = Duration::from_secs(1);
 
 /// What happens to a run if its node does not reach the cluster within its lease.
@@ -63,7 +63,8 @@ impl fmt::Display for OnDisconnect {
     }
 }
 
-/// Each newer variant holds an added field, so that it never reaches a program that cannot read it.
+/// The wire form of [`OnDisconnect`]. Each variant that is newer than the first release holds a field that the codec
+/// marks as added later. That keeps the variant from being sent to an older program, which could not decode it.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "OnDisconnect")]
 enum EncodedChoice {

@@ -12,11 +12,12 @@ use crate::types::package::{MAX_CHILD_PIECES, MAX_MOUNTS, Mount, Package, Packag
 
 /// The most files in one tree. Their names and checksums must fit into one log entry with the spec.
 pub const MAX_TREE_FILES: usize = 4_096;
-/// The most files of one child. Its node gets the list, and checks each file, at every start.
+/// The most files of one child. At every start of the child, its node receives the list and checks each file.
 pub const MAX_CHILD_FILES: usize = 256;
-/// The longest path of a file. No part of it is then too long for a file system.
+/// The most bytes in the path of a child's file. With this limit, no single name in the path can be too long for a file
+/// system.
 const MAX_PATH: usize = 255;
-/// The most bytes in all URLs of a child. A node gets them with each run.
+/// The most bytes in all download URLs and headers of a child. They are sent to its node with each run.
 const MAX_URL_BYTES: usize = 16 << 10;
 
 /// A file that is copied into a child's own folder before the child starts.
@@ -59,7 +60,8 @@ fn collect<'s>(at: &Path, supervisor: &'s SupervisorSpec, found: &mut Vec<(Path,
 }
 
 impl ProcessSpec {
-    /// The files and pieces that the voters must store for this process.
+    /// The checksums of the files and package pieces that the voters must store for this process. Those with a URL are
+    /// left out, because nodes download them.
     pub fn sent_files(&self) -> impl Iterator<Item = Checksum> {
         let pieces = self.all_packages().filter(|package| package.url.is_none()).flat_map(|package| &package.pieces);
         self.files.iter().filter(|file| file.url.is_none()).map(|file| file.checksum).chain(pieces.copied())
@@ -75,8 +77,8 @@ impl ProcessSpec {
         !self.files.is_empty() || self.all_packages().next().is_some()
     }
 
-    /// Whether nodes need the whole spec to prefetch its files, through
-    /// [`FileCall::Prepare`](crate::files::FileCall::Prepare).
+    /// Whether the process has packages, an image or download headers. To fetch such files ahead of a start, nodes need
+    /// the whole process spec, which [`FileCall::Prepare`](crate::files::FileCall::Prepare) sends.
     pub fn must_be_prepared(&self) -> bool {
         self.all_packages().next().is_some() || !self.download_headers.is_empty()
     }
@@ -86,7 +88,8 @@ impl ProcessSpec {
         self.image.is_some() && self.command.program.is_empty() && self.command.args.is_empty()
     }
 
-    /// Whether `new` has the same files, except for the content of those that both specs reload.
+    /// Whether the files of `new` can replace those of this spec without a restart. That is so if the only files that
+    /// differ have `reload = true` in both specs.
     pub fn only_reloads_files_for(&self, new: &Self) -> bool {
         let is_compatible = |(old, file): (&ChildFile, &ChildFile)| {
             let is_reloaded = |spec: &Self| spec.reloaded_files.contains(&file.to);
@@ -164,7 +167,8 @@ fn collision(files: &[ChildFile]) -> Option<String> {
 }
 
 impl ChildFile {
-    /// What is wrong with this file, whatever other files the child has.
+    /// Checks the path, mode and URL of this file, and returns the first mistake. Conflicts with other files are
+    /// checked elsewhere.
     pub(crate) fn mistake(&self) -> Option<String> {
         let Self { to, checksum: _, mode, url } = self;
         if to.len() > MAX_PATH {
@@ -182,7 +186,7 @@ impl ChildFile {
 }
 
 impl Package {
-    /// What is wrong with this package, whatever other files the child has.
+    /// Checks the pieces, target folder and URL of this package, and returns the first mistake.
     pub(crate) fn mistake(&self) -> Option<String> {
         let checksum = match &*self.pieces {
             [] => return Some("the list of pieces is empty: copy it from `pando spec`".into()),

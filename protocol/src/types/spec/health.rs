@@ -16,7 +16,8 @@ pub struct LivenessSpec {
     pub check: LivenessCheck,
     /// The pause before each check. Default 10 s.
     pub every: Duration,
-    /// The time that one check may take. Default 5 s. For the watchdog it is extra time, and zero by default.
+    /// The time that one check may take. Default 5 s. If the process must send `WATCHDOG=1` instead, this is extra time
+    /// beyond its deadline, and zero by default.
     pub timeout: Duration,
     /// The process is unhealthy after so many failed checks in a row. Default 3.
     pub failures: u32,
@@ -36,7 +37,7 @@ pub enum LivenessCheck {
 /// The headers of an HTTP check. Their names are in lower case.
 pub type CheckHeaders = BTreeMap<String, String>;
 
-/// Further keys of `ready` and `alive`. Begin with [`Default::default`].
+/// The optional settings of the health checks `ready` and `alive`. To build a value, start from [`Default::default`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CheckOptions {
@@ -46,13 +47,14 @@ pub struct CheckOptions {
     pub alive_headers: CheckHeaders,
 }
 
-/// Further keys of a readiness check with `exec`, `http` or `tcp`. Begin with [`Default::default`].
+/// The optional settings of a readiness check with `exec`, `http` or `tcp`. To build a value, start from
+/// [`Default::default`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReadyOptions {
     /// The headers of `ready.http`.
     pub headers: CheckHeaders,
-    /// The time that one probe may take. `None` means ten intervals, but at least 1 s.
+    /// The time that one readiness check may take. `None` means ten times `ready.interval`, but at least 1 s.
     pub timeout: Option<Duration>,
     /// Set if the check goes on after the child is ready.
     pub recheck: Option<Recheck>,
@@ -69,7 +71,7 @@ pub struct Recheck {
 }
 
 impl Recheck {
-    /// A check with this pause that may fail so often.
+    /// Repeats the check with the pause `every`. The child counts as not ready after `failures` failed checks in a row.
     pub fn new(every: Duration, failures: u32) -> Self {
         Self { every, failures }
     }
@@ -165,7 +167,7 @@ impl Ready {
 }
 
 impl ProcessSpec {
-    /// The further keys of the health checks, or their defaults.
+    /// The optional settings of the health checks, or their defaults if the spec sets none.
     pub fn checks(&self) -> &CheckOptions {
         static NONE: CheckOptions = CheckOptions {
             ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None },
@@ -185,5 +187,5 @@ impl ProcessSpec {
     }
 }
 
-/// Many servers refuse longer request lines.
+/// The most bytes in the path of an HTTP check. Many servers refuse longer request lines.
 const MAX_PATH_BYTES: usize = 2_000;

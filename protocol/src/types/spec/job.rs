@@ -16,15 +16,15 @@ pub const MAX_RETRIES: u32 = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobSpec {
-    /// The times at which the job runs. Without a schedule, it runs when its supervisor starts. The payload must be
-    /// empty.
+    /// The times at which the job runs. Without a schedule, the job runs when its supervisor starts. The `payload` of
+    /// the schedule must be empty, because a job gets no message.
     pub schedule: Option<ScheduleSpec>,
     /// The time limit of a run. A run that lasts longer is stopped, and counts as failed.
     pub timeout: Option<Duration>,
     /// How often a failed run is repeated.
     pub retries: u32,
-    /// The time for which a run was started, in milliseconds since the Unix epoch. The cluster fills this in when it
-    /// sends the run to its node. It has no meaning in a tree.
+    /// The scheduled time to which a run belongs, in milliseconds since the Unix epoch. The cluster fills this in when
+    /// it sends the run to its node. It has no meaning in a tree's spec.
     pub scheduled_for: Option<u64>,
 }
 

@@ -35,7 +35,8 @@ pub struct RunAs {
     pub group: Option<String>,
 }
 
-/// What a node can enforce, or what a child needs its node to enforce.
+/// A set of spec keys that need support from the node, such as resource limits. It describes either what a node can
+/// enforce or what a child needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct NodeAbilities {
@@ -68,7 +69,7 @@ impl NodeAbilities {
         }
     }
 
-    /// The spec keys among these abilities that need a cgroup.
+    /// The names of the spec keys in this set that a node can enforce only with a cgroup.
     pub fn cgroup_keys(self) -> Vec<&'static str> {
         let keys = [(self.memory, "memory"), (self.cpu, "cpu"), (self.processes, "processes")];
         keys.into_iter().filter_map(|(has, key)| has.then_some(key)).collect()

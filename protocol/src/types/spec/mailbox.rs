@@ -21,8 +21,8 @@ pub struct MailboxSpec {
     /// How long a message waits after a charged attempt. The delay doubles with each attempt, up to 64 times this
     /// value, and jitter adds up to a quarter. Default zero.
     pub retry_delay: Duration,
-    /// A worker is killed if it makes no progress with a started message for this long, or if it holds messages and
-    /// starts none. Default 30 s.
+    /// How long a worker may go without progress on a started message before it is killed. It is also killed if it
+    /// holds messages for this long and starts none. Default 30 s.
     pub handling_timeout: Duration,
     /// The most messages that a worker holds at once, at least 1. It applies only to workers that report when they
     /// start a message. Default 16.
@@ -31,11 +31,12 @@ pub struct MailboxSpec {
     pub max_messages: u32,
     /// The most bytes in the mailbox, dead letters included. Default 64 MiB.
     pub max_bytes: u64,
-    /// A worker counts as sick after it has crashed or failed on this many different messages in a row. Default 5.
+    /// The number of different messages in a row on which a worker must crash or fail to count as sick. Pando then
+    /// blames the worker and not the messages. Default 5.
     pub suspect_after: u32,
-    /// The number of lost nodes at which a message becomes a dead letter. Default 2.
+    /// A message becomes a dead letter after this many nodes were lost while they handled it. Default 2.
     pub max_node_losses: u32,
-    /// Whether a message that has failed for good holds its key until it is redriven or purged. Default false.
+    /// Whether a dead letter blocks the later messages with its key, until it is redriven or purged. Default false.
     #[serde(default, with = "added::HoldFailedKeys")]
     pub hold_failed_keys: bool,
 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChildSpec, Pool, ProcessSpec, TreeSpec, Work};
 
-/// The most that the `max_children` of one tree may add up to. A new spec visits all these children in one step.
+/// The most dynamic children in one tree, as the sum of all its `max_children`. It is limited because applying a new
+/// spec visits all these children at once.
 pub const MAX_SPAWNED: u32 = 20_000;
 /// The most nodes that get a child with `count = "every_node"`.
 pub const MAX_EVERY_NODE: u32 = 2_000;
@@ -15,19 +16,21 @@ pub const MAX_EVERY_NODE: u32 = 2_000;
 pub const MAX_PARAMETERS: usize = 32;
 /// The most bytes in the names and values of a child's parameters. Every voter holds them in memory.
 pub const MAX_VALUE_BYTES: usize = 4 << 10;
-/// With less time than this, an election could end a task.
+/// The shortest allowed `abandon_after`. A client cannot renew its task during a leader election, so with less time an
+/// election could end the task.
 pub const MIN_ABANDON_AFTER: Duration = Duration::from_secs(5);
 
-/// The parameters of a template with their defaults. A parameter without a default needs a value.
+/// The parameters of a template for dynamic children, each with its default. If a parameter has no default, each spawn
+/// request must give its value.
 pub type Parameters = BTreeMap<String, Option<String>>;
 
 /// How a process starts on request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnDemand {
-    /// The process belongs to a [`Pool`] whose children are spawned by name. In the spec that a runner gets, the values
-    /// of the child replace the defaults.
+    /// The process belongs to a [`Pool`] of dynamic children, which are spawned by name. The map holds the parameters
+    /// with their defaults. When a run is sent to its node, the map holds that child's own values instead.
     Template(Parameters),
-    /// The process is the only child of a tree that lives as long as a client renews it.
+    /// The process is a one-off task. It is the only child of a tree that exists as long as a client keeps renewing it.
     Task {
         /// The tree is deleted after this time without a renewal.
         abandon_after: Duration,
@@ -40,27 +43,28 @@ impl ProcessSpec {
         if let OnDemand::Template(parameters) = self.on_demand.as_deref()? { Some(parameters) } else { None }
     }
 
-    /// Whether the process is a task or a spawned child. Such children keep getting new names, so each run gets a
-    /// folder that is deleted at its end.
+    /// Whether the process is a one-off task or a spawned child. Such children keep getting new names, so their folders
+    /// would pile up. Each of their runs therefore gets a folder that is deleted when the run ends.
     pub fn is_transitory(&self) -> bool {
         self.on_demand.is_some() && !self.on_every_node
     }
 
-    /// How long this process outlives its client, if it is a task.
+    /// If this process is a one-off task, how long it keeps running after its client stops renewing it.
     pub fn abandon_after(&self) -> Option<Duration> {
         if let OnDemand::Task { abandon_after } = self.on_demand.as_deref()? { Some(*abandon_after) } else { None }
     }
 }
 
 impl ChildSpec {
-    /// The pool, if this child is a template. Its `count` is then the key `max_children`.
+    /// The pool, if this child is a template from which dynamic children are spawned. The pool's `count` then holds the
+    /// key `max_children`.
     pub fn template(&self) -> Option<&Pool> {
         if let Work::Pool(pool) = &self.work { pool.process.parameters().map(|_| pool) } else { None }
     }
 }
 
 impl TreeSpec {
-    /// How long this tree outlives its client, if it is the tree of a task.
+    /// If this tree holds a one-off task, how long it exists after its client stops renewing it.
     pub fn abandon_after(&self) -> Option<Duration> {
         match self.root.children.as_slice() {
             [ChildSpec { work: Work::Process(process), .. }] => process.abandon_after(),

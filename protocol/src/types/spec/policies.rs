@@ -1,6 +1,7 @@
 //! The keys `update`, `after` and `when_spent`. Each covers the member that has it and everything below that member.
 //!
-//! Only voters need these keys. They are no part of a process spec, so older agents can run the children that have them.
+//! Only voters need these keys, so they are stored outside the process spec. Older agents receive only process specs,
+//! and can therefore run children that use these keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::types::ids::Path;
 
 /// The most paths that one `after` may name. Every start of the child checks all of them.
 pub const MAX_DEPENDENCIES: usize = 16;
-/// The most that `update.extra` can be. The rules visit all spare workers each time that a pool replaces a worker.
+/// The highest allowed `update.extra`, the number of additional workers that a pool runs during an update. It is
+/// limited because the cluster visits all of them each time that the pool replaces a worker.
 pub const MAX_EXTRA: u32 = 100;
 
 /// The policies of a tree, by the path of the member that has the key.
@@ -23,13 +25,16 @@ pub struct TreePolicies {
     /// The cron schedules of each mailbox.
     #[serde(default, with = "added::ScheduleKey")]
     pub schedules: BTreeMap<Path, Vec<ScheduleSpec>>,
-    /// How changed processes are replaced. The nearest key counts.
+    /// How processes are replaced if their spec changes. A member uses its own entry, or else that of its nearest
+    /// ancestor.
     #[serde(default, with = "added::UpdateKey")]
     pub update: BTreeMap<Path, UpdatePolicy>,
-    /// What must be ready before a process starts. The keys of all levels count.
+    /// The members that must be ready before a process starts. A process waits for its own entry and for those of all
+    /// its ancestors.
     #[serde(default, with = "added::AfterKey")]
     pub after: BTreeMap<Path, BTreeSet<Path>>,
-    /// What follows if a child has spent the restart budget. The nearest key counts.
+    /// What happens if a child exhausts the restart budget. A member uses its own entry, or else that of its nearest
+    /// ancestor.
     #[serde(default, with = "added::WhenSpentKey")]
     pub when_spent: BTreeMap<Path, WhenSpent>,
 }
@@ -41,11 +46,12 @@ pub struct UpdatePolicy {
     pub at_once: u32,
     /// How long a new process must stay ready before the next one is replaced.
     pub healthy_for: Duration,
-    /// The time for one process, from the end of its old version to the end of `healthy_for`.
+    /// The time limit for replacing one process. It begins when the old process ends, and the new one must have been
+    /// ready for `healthy_for` before it is over.
     pub within: Duration,
     /// What follows if a new process fails.
     pub otherwise: Otherwise,
-    /// How many spare workers a pool starts before it stops one for planned work.
+    /// How many additional workers a pool starts before it stops an old one for a planned change, such as an update.
     #[serde(default, with = "added::ExtraWorkers")]
     pub extra: u32,
 }
@@ -77,7 +83,8 @@ pub enum WhenSpent {
 }
 
 impl TreeSpec {
-    /// The mistakes in the policies of a tree whose size and depth are within the limits.
+    /// Returns the mistakes in the keys `update`, `after`, `when_spent` and `mailbox.schedule`. Call it only after the
+    /// size and depth of the tree have been checked.
     pub(super) fn policy_mistakes(&self) -> Vec<SpecMistake> {
         let TreePolicies { update, after, when_spent, .. } = &self.policies;
         let mut mistakes = self.schedule_mistakes();
@@ -142,13 +149,15 @@ impl TreePolicies {
         (!self.update.is_empty()).then(|| upwards.find_map(|at| self.update.get(&at)))?
     }
 
-    /// How many spare workers the pool at `path` may have.
+    /// How many additional workers the pool at `path` may run while it replaces workers. This is the key
+    /// `update.extra`.
     pub fn spares_of(&self, path: &Path) -> u32 {
         self.update_of(path).map_or(0, |policy| policy.extra)
     }
 }
 
-/// `is_own` says whether the member itself has the key.
+/// Checks `update.extra` for one member. `is_own` says whether the member sets `update` itself, instead of inheriting
+/// it.
 fn mistake_about_spares(work: &Work, extra: u32, is_own: bool) -> Option<String> {
     match work {
         Work::Pool(pool) if pool.process.parameters().is_none() => {
@@ -188,7 +197,8 @@ impl UpdatePolicy {
 
 /// What the author may have meant by a path that does not exist.
 fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
-    /// Each mistake is compared with so many paths at most, so that a large spec is refused quickly.
+    /// The most paths that are compared with a missing one to find a suggestion. This keeps the refusal of a large spec
+    /// fast.
     const COMPARED: usize = 200;
     if let Some(pool) = missing.parent().filter(|above| matches!(children.get(above), Some(Work::Pool(_)))) {
         return format!(": name the pool {pool}, which is ready if one of its workers is");

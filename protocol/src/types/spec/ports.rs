@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ProcessSpec;
 use crate::types::ids::Path;
 
-/// The most named ports of one child. Each automatic port takes a file descriptor of its node.
+/// The most named ports of one child. Each port with `"auto"` costs the node a file descriptor.
 pub const MAX_PORTS: usize = 16;
 /// The most services in a cluster. Every node listens for all of them.
 pub const MAX_SERVICES: usize = 256;
@@ -30,7 +30,8 @@ impl NamedPort {
         format!("PANDO_PORT_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// The number for the child at `path`. It is `None` for an automatic port, and if the index makes it too large.
+    /// The port number for the child at `path`, including its index if it is a pool worker. It is `None` if the node
+    /// chooses the number, or if the sum exceeds 65535.
     pub fn number_at(&self, path: &Path) -> Option<u16> {
         self.number?.checked_add(path.index().unwrap_or(0).try_into().ok()?)
     }
@@ -74,9 +75,10 @@ impl Default for ServiceSpec {
 }
 
 impl ProcessSpec {
-    /// The number that a fixed port has in the process at `path`.
+    /// The number of a fixed port for the process at `path`. A pool worker adds its index to the number in the spec.
     pub fn port_at(&self, port: &NamedPort, path: &Path) -> Option<u16> {
-        // A child on every node is named after its node. Even if that name is a number, it is not an index.
+        // With `count = "every_node"`, each child is named after its node. Even if that name is a number, it is no pool
+        // index and must not be added to the port.
         if self.on_every_node { port.number } else { port.number_at(path) }
     }
 

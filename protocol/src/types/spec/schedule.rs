@@ -1,4 +1,5 @@
-//! The key `mailbox.schedule`. Only voters need it, so it is stored with the policies of the tree.
+//! The key `mailbox.schedule`, which sends messages on a cron schedule. Only voters need it, so it is stored in the
+//! tree's `policies` and not in the process spec.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::types::ids::Path;
 pub const MAX_SCHEDULES: usize = 1_000;
 /// The most bytes in the payload of a schedule. Every stored spec holds a copy.
 const MAX_PAYLOAD: usize = 16 << 10;
-/// The most bytes in an expression or the name of a zone. Both go into the log each time the schedule fires.
+/// The most bytes in a cron expression or the name of a time zone. Both are written to the Raft log each time the
+/// schedule fires.
 const MAX_TEXT: usize = 256;
 
 /// A message that is sent at the times of a cron expression.
@@ -27,7 +29,7 @@ pub struct ScheduleSpec {
     pub payload: Arc<str>,
     /// What happens to missed times.
     pub missed: Missed,
-    /// A time counts as missed if it is later than this. Default one minute.
+    /// A scheduled time counts as missed if its message would be sent more than this late. Default one minute.
     pub missed_after: Duration,
 }
 
@@ -50,7 +52,9 @@ impl Default for ScheduleSpec {
 }
 
 impl ScheduleSpec {
-    /// The key that exceeds a limit, and why. The rules call this, so it reads neither the expression nor the zone.
+    /// Returns the first key of this schedule that is too long or out of range, with the error text. It parses neither
+    /// the cron expression nor the time zone, because the replicated state machine calls it and must get the same
+    /// result on every node.
     pub(crate) fn mistake(&self) -> Option<(&'static str, String)> {
         let texts =
             [("cron", &self.cron, MAX_TEXT), ("zone", &self.zone, MAX_TEXT), ("payload", &self.payload, MAX_PAYLOAD)];

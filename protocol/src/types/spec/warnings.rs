@@ -15,18 +15,21 @@ use crate::types::input::misleading_path;
 
 /// By default, Linux takes the ports of outgoing connections from this range.
 const LENT_PORTS: RangeInclusive<u16> = 32_768..=60_999;
-/// A limit of so many cores is probably meant as megahertz or as thousandths of a core.
+/// A `cpu` limit of at least this many cores gets a warning. Its author probably meant megahertz or thousandths of a
+/// core.
 const UNLIKELY_CORES: u32 = 100;
 
 impl TreeSpec {
     /// The warnings to show when this spec is applied.
-    // With the feature, `spec_file` defines this method, because only it knows the keys of a spec file.
+    // With the feature `spec-files`, the module `spec_file` defines this method instead. It also warns about spec keys
+    // that were put into `env`, and only that module knows their names.
     #[cfg(not(feature = "spec-files"))]
     pub fn warnings(&self) -> Vec<SpecMistake> {
         self.warnings_with(|_| false)
     }
 
-    /// All warnings. `is_spec_key` recognizes the keys of a child, which may have slipped into its table `env`.
+    /// Returns all warnings for this spec. `is_spec_key` says whether a name is a spec key of a child. It is used to
+    /// find keys that were put into the table `env` by mistake.
     pub(crate) fn warnings_with(&self, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
         let mut warnings = below(&Path::root(&self.name), &self.root, is_spec_key);
         warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
@@ -44,7 +47,8 @@ impl TreeSpec {
         warnings
     }
 
-    /// Warns if an update would time out although the process gets ready within its own `ready.within`.
+    /// Warns if `update.within` is shorter than `ready.within` plus `update.healthy_for`. A rolling update could then
+    /// time out although the new process gets ready in its allowed time.
     fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
         let policy = self.policies.update_of(&at)?;
@@ -60,8 +64,8 @@ impl TreeSpec {
     }
 }
 
-/// Warns if a mailbox with a schedule has the default timeout. That suits short messages, but scheduled work often
-/// takes long.
+/// Warns if a mailbox with a cron schedule has the default `handling_timeout`. The default suits short messages, but
+/// scheduled work often takes longer and would be killed.
 fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
     let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
     let timeout = spec.mailbox.as_ref()?.handling_timeout;
@@ -86,7 +90,8 @@ fn below(at: &Path, spec: &SupervisorSpec, is_spec_key: fn(&str) -> bool) -> Vec
     each.collect()
 }
 
-/// `count` is the number of workers. Each adds its index to the fixed ports.
+/// Returns the warnings for one process or pool. `count` is the number of workers. It matters because each worker adds
+/// its index to the fixed ports.
 fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, what: Option<String>| {
@@ -117,7 +122,8 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> b
 
 fn command(Command { program, args }: &Command) -> Option<String> {
     let words: Vec<&str> = program.split_whitespace().collect();
-    // A path such as "/opt/My App/run" has blanks too.
+    // Warns if the program looks like a whole command line. A blank alone is not enough, because a path such as
+    // "/opt/My App/run" has one too.
     let last_part_has_blank = program.rsplit('/').next().is_some_and(|name| name.contains(' '));
     if words.len() > 1 && (last_part_has_blank || !words[0].contains('/') || words[1].starts_with(['-', '/'])) {
         return Some(format!(
@@ -176,7 +182,8 @@ fn path(path: &str) -> Option<String> {
     misleading_path(path).map(|why| format!("{path:?}: {why}"))
 }
 
-/// The warning never contains the value, which may be a secret.
+/// Warns if an environment variable is named like a spec key, or if its value seems to expect shell expansion. The
+/// warning never contains the value, which may be a secret.
 fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<String> {
     if is_spec_key(name) {
         return Some(format!("is an environment variable here: to set the key {name}, move it above [children.env]"));
@@ -186,7 +193,8 @@ fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<St
     needs_shell.then(|| "is set exactly as written: ~ and $NAME are not expanded".into())
 }
 
-/// `pando work` cannot handle more messages at once than its mailbox lets it hold.
+/// Warns if the `--concurrency` of a `pando work` command exceeds the mailbox's `prefetch`. The worker never holds more
+/// than `prefetch` messages, so it could not reach that concurrency.
 fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Option<String> {
     let is_pando_work =
         program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|subcommand| subcommand == "work");

@@ -31,7 +31,7 @@ pub struct Settled {
     /// Why the last update of the tree was reverted automatically.
     #[serde(default, with = "added::SettledReverted")]
     pub reverted: Option<String>,
-    /// Whether a template at or below the path is up, so that children can be spawned.
+    /// Whether a template for dynamic children is up at or below the path, so that children can be spawned.
     #[serde(default, with = "added::SettledTemplate")]
     pub can_spawn: bool,
 }

@@ -19,11 +19,11 @@ use crate::types::ids::Path;
 use crate::types::mail::{NewMessage, Payload};
 use crate::types::schedule::SendTime;
 
-/// Sends and asks through the node on which this process runs.
+/// A client with which a child sends messages and waits for replies, through the node on which it runs.
 ///
-/// Clones share the connection. Any number of requests may overlap, and they leave in the order in which they begin.
-/// The node puts overlapping sends into few log entries.
-/// It repeats them if the leader changes, and each message is still accepted once.
+/// Clones share the connection. Any number of requests may overlap, and they are sent in the order in which they begin.
+/// The node batches overlapping sends into few Raft log entries. If the leader changes, the node retries them, and each
+/// message is still accepted only once.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), pando_protocol::child::SendError> {
@@ -39,7 +39,8 @@ use crate::types::schedule::SendTime;
 /// ```
 #[derive(Debug, Clone)]
 pub struct NodeClient {
-    /// Each line here has a caller that waits for it. A bound would save no memory, and could change their order.
+    /// The queue of requests to write to the socket. It is unbounded, because a bound would save no memory: a blocked
+    /// caller would hold its request instead. A bound could also change the order of the requests.
     lines: mpsc::UnboundedSender<WaitingLine>,
     shared: Arc<ConnectionState>,
 }
@@ -115,7 +116,7 @@ impl NodeClient {
     }
 
     /// Sends a message and waits for its reply. `wait` is a `Duration`, or [`AskOptions`]. The result is `None` if the
-    /// message is done without a reply.
+    /// worker handled the message without giving a reply.
     pub async fn ask(
         &self,
         to: &str,
@@ -150,7 +151,8 @@ impl NodeClient {
             return Err(ErrorKind::Refused.because(text));
         }
         let (response, answered) = oneshot::channel();
-        // If the connection has ended, the line is dropped, and `answered` returns an error.
+        // A failed send needs no handling. If the connection has ended, the request is dropped with its response
+        // channel, so `answered` returns an error below.
         _ = self.lines.send(WaitingLine { reference, bytes, response });
         match answered.await {
             Ok(Response::Error(error)) => Err(error),
@@ -164,7 +166,8 @@ impl ConnectionState {
     async fn run(self: Arc<Self>, mut stream: UnixStream, mut waiting: mpsc::UnboundedReceiver<WaitingLine>) {
         let (reader, writer) = stream.split();
         let writing = async {
-            // If the node has closed the connection, its last line says why.
+            // After a write error, waits for the reading side to end. A node that closes the connection sends the
+            // reason first, and that is the better error to report.
             if self.write(writer, &mut waiting).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -195,7 +198,8 @@ impl ConnectionState {
         Ok(())
     }
 
-    /// Passes each response on, and returns why the connection has ended.
+    /// Reads responses, and hands each one to the request that waits for it. Returns the reason when the connection
+    /// ends.
     async fn read(&self, reader: impl AsyncRead + Unpin) -> SendError {
         let mut reader = BufReader::new(reader);
         loop {

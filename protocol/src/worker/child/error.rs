@@ -28,11 +28,13 @@ pub enum ErrorKind {
     Dead,
     /// No reply came in time. The message stays in the mailbox.
     Timeout,
-    /// An attempt has failed, and the sender has set `fail_fast`. The message is still retried.
+    /// A worker has failed on the message, and the sender has set `fail_fast` to stop waiting in that case. The mailbox
+    /// still retries the message.
     AttemptFailed,
     /// The node or the leader was not reached. The message may or may not have been sent.
     Unavailable,
-    /// The request is wrong, and nothing was sent. A kind that this build does not know is read as this one.
+    /// The request is invalid, and nothing was sent. An error kind that this build does not know is also decoded as
+    /// `Refused`.
     #[serde(other)]
     Refused,
 }

@@ -1,4 +1,5 @@
-//! The lines that a child sends. Unknown fields are refused, so that a misspelt key or delay is not lost.
+//! The JSON requests that a child sends to its node. Unknown fields are refused, so that a misspelt `key` or `delay_ms`
+//! is not silently ignored.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::types::mail::{Headers, MAX_BATCH, NewMessage, Payload};
 use crate::types::rejection::Rejection;
 use crate::types::schedule::{MAX_DELAY, SendTime};
 
-/// The time for a reply if a line names none.
+/// How long an `ask` request waits for its reply if it has no `timeout_ms`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a child asks of its node.
@@ -125,15 +126,15 @@ struct ReferenceField {
     reference: u64,
 }
 
-/// Only the count of the messages in a line. Reading it takes no memory.
+/// A view of a request that only counts its messages. Their content is skipped, so parsing allocates no memory.
 #[derive(Deserialize)]
 struct MessageCount {
     messages: Vec<IgnoredAny>,
 }
 
 impl Request {
-    /// The line of this request, with its line end. The response repeats `reference`. Fails if a key or an expiry is
-    /// invalid.
+    /// Encodes this request as one line of JSON, including the newline. The node's response repeats `reference`, so
+    /// that the two can be matched. Fails if the key or expiry of a message is invalid.
     pub fn into_line(self, reference: u64) -> Result<Vec<u8>, SendError> {
         let empty = |op, to: Path| RequestLine {
             op,
@@ -165,7 +166,8 @@ impl Request {
         Ok(bytes)
     }
 
-    /// Reads a line, and returns its `ref` and its request. An error comes with the `ref` too, if that can be read.
+    /// Parses one line of JSON, and returns its field `ref` and the request. An error also comes with `ref` if that
+    /// field can be read, so that the node can say which request it refuses.
     pub fn parse(line: &[u8]) -> Result<(u64, Self), (Option<u64>, SendError)> {
         let line = without_bom(line);
         Self::parse_whole(line)
@@ -173,7 +175,8 @@ impl Request {
     }
 
     fn parse_whole(line: &[u8]) -> Result<(u64, Self), SendError> {
-        // A long line of empty objects would take many times its length in memory.
+        // Counts the messages before it parses them. A long list of empty objects would otherwise take many times its
+        // length in memory.
         if line.len() > 3 * MAX_BATCH
             && let Ok(MessageCount { messages }) = serde_json::from_slice(line)
             && messages.len() > MAX_BATCH
@@ -251,7 +254,7 @@ fn bad_message(index: u64, why: String) -> SendError {
 }
 
 fn bad_line(why: impl std::fmt::Display) -> SendError {
-    // The reason may quote a text of any length.
+    // Shortens the reason, because it may quote input of any length.
     let why: String = why.to_string().chars().take(500).collect();
     ErrorKind::Refused.because(format!("the line is refused: {why}"))
 }

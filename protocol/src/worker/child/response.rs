@@ -1,4 +1,4 @@
-//! The lines with which a node answers a child. A child ignores fields that it does not know.
+//! The JSON responses with which a node answers the requests of a child. A child ignores fields that it does not know.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +29,8 @@ pub struct Accepted {
     pub ids: Vec<String>,
     /// The number of messages whose ids the mailbox already knew. They were not sent again.
     pub duplicates: u64,
-    /// The states of those duplicates. All counts are zero if the node cannot tell them from the duplicates of other
-    /// requests.
+    /// How many of the duplicate messages are in each state, such as waiting or done. All counts are zero if the node
+    /// batched this request with others and cannot tell whose duplicates are whose.
     pub known_as: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
     pub due: Option<u64>,
@@ -66,7 +66,8 @@ enum ResponseLine {
     },
 }
 
-/// [`Duplicates`] without the added fields of the codec.
+/// The JSON form of [`Duplicates`]. It is a separate struct, because that type has serde attributes for the binary
+/// codec.
 #[derive(Serialize, Deserialize)]
 struct KnownFields {
     scheduled: u64,
@@ -77,8 +78,8 @@ struct KnownFields {
 }
 
 impl Response {
-    /// Appends the line of this response, with its line end. An error without a `reference` is about the whole
-    /// connection.
+    /// Appends this response to `to` as one line of JSON, including the newline. `reference` identifies the request. An
+    /// error without one is about the whole connection.
     pub fn write(self, reference: Option<u64>, to: &mut Vec<u8>) {
         let line = match self {
             Self::Sent(Accepted { ids, duplicates, known_as, due }) => {
@@ -96,7 +97,7 @@ impl Response {
         write_line(&line, to);
     }
 
-    /// Reads a line, and returns its `ref` and its response.
+    /// Parses one line of JSON, and returns the `ref` of the answered request and the response.
     pub fn parse(line: &[u8]) -> Result<(Option<u64>, Self), String> {
         Ok(match serde_json::from_slice(line).map_err(|error| error.to_string())? {
             ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms } => {

@@ -32,7 +32,8 @@ impl Check {
         }
     }
 
-    /// The bounds are those of the kernel, or the least with which a program can start.
+    /// Refuses resource limits that are out of range. The ranges follow from what the kernel accepts, and from the
+    /// least that a program needs to start.
     fn resource_limits(&mut self, at: &Path, limits: ResourceLimits) {
         let ResourceLimits { memory, millicores, processes, open_files } = limits;
         if memory.is_some_and(|bytes| !(4 << 20..=1 << 50).contains(&bytes)) {
@@ -60,7 +61,7 @@ impl Check {
 
 fn is_account_name(name: &str) -> bool {
     match name.parse::<i128>() {
-        // To the kernel, the highest number means that the id stays as it is.
+        // `u32::MAX` is excluded, because the kernel takes that user or group id to mean "leave the id unchanged".
         Ok(id) => (0..u32::MAX.into()).contains(&id),
         Err(_) => {
             (1..=256).contains(&name.len())

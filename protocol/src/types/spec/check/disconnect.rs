@@ -5,7 +5,10 @@ use crate::types::ids::Path;
 use crate::types::spec::{MIN_STOP_AFTER, OnDisconnect, ProcessSpec, Shutdown};
 
 impl Check {
-    /// Refusals are replicated state, so this check must stay the first one for a worker.
+    /// Refuses an `on_disconnect` that would let a worker outlive its node's lease.
+    ///
+    /// This must stay the first check of a worker. The refusal, with the order of its mistakes, is stored in the
+    /// replicated state, so all releases must produce the same one.
     pub(super) fn worker_on_disconnect(&mut self, at: &Path, choice: OnDisconnect) {
         if choice.outlives_lease() {
             let what = format!(
@@ -17,7 +20,7 @@ impl Check {
 
     pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
         let choice = spec.on_disconnect;
-        // A job refuses the other choices with a reason of its own.
+        // For a job, `check/jobs.rs` already refuses `continue` and `stop_after` with a more specific reason.
         if !choice.outlives_lease() || (spec.job.is_some() && choice != OnDisconnect::Keep) {
             return;
         }
@@ -44,7 +47,8 @@ impl Check {
         }
     }
 
-    /// A child that runs on a silent node cannot stop or move together with others.
+    /// Refuses a child that outlives its node's lease if a supervisor above it restarts or places its children
+    /// together. While the child runs on an unreachable node, it cannot stop or move with the others.
     fn stands_alone(&mut self, at: &Path, choice: OnDisconnect) {
         let why = match (&self.grouped_by, &self.colocated_by) {
             (Some(group), _) => format!("{group} restarts its children together"),

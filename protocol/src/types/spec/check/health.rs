@@ -8,7 +8,7 @@ use crate::types::spec::{
     Ready, ReadyOptions, Recheck,
 };
 
-/// Servers refuse requests with much longer headers.
+/// The most bytes in the headers of an HTTP health check. Servers refuse requests with much longer headers.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 
 impl Check {
@@ -58,7 +58,8 @@ impl Check {
         }
     }
 
-    /// A refusal never contains a value, which may be a secret.
+    /// Checks the headers of an HTTP health check. The error texts never contain the value of a header, which may be a
+    /// secret.
     fn headers(&mut self, at: &Path, key: &str, headers: &CheckHeaders, is_http: bool) {
         if !headers.is_empty() && !is_http {
             return self.refuse(at, key, "only a check with http sends headers: remove this key, or use http");

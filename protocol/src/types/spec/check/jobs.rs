@@ -44,7 +44,8 @@ impl Check {
     }
 }
 
-/// The keys that contradict a job, each with the end of its refusal.
+/// The spec keys that this child sets although a job cannot have them. Each comes with the text that completes the
+/// error "a child with job cannot have ...".
 fn conflicts(child: &ChildSpec, spec: &ProcessSpec) -> impl Iterator<Item = (&'static str, &'static str)> {
     let is_template = child.template().is_some();
     let is_pool = matches!(child.work, Work::Pool(_)) && !is_template;

@@ -7,7 +7,7 @@ use crate::types::ids::Path;
 use crate::types::spec::{MAX_NETWORKS, MAX_PORTS, NamedPort, PLAIN_PORT, ProcessSpec, ServiceSpec};
 
 impl Check {
-    /// `count` is the number of workers if the child is a pool.
+    /// Checks the ports and the service of a child. `count` is the number of workers if the child is a pool.
     pub(super) fn ports(&mut self, at: &Path, spec: &ProcessSpec, count: Option<u32>) {
         if let Some(port) = spec.port {
             self.fixed_port(at, "port", port, count);

@@ -7,9 +7,9 @@ use crate::types::ids::Path;
 use crate::types::spec::files::MAX_TREE_FILES;
 use crate::types::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
 
-/// Each message of a child is compared with these paths.
+/// The most paths in `sends_to`. The target of each message that the child sends is compared with all of them.
 const MAX_SENDS_TO: usize = 100;
-/// Each start reads these files.
+/// The most files in a child's `env_file`. The node reads all of them at each start of the child.
 const MAX_VARIABLE_FILES: usize = 16;
 
 impl Check {

@@ -1,16 +1,19 @@
-//! Recognizes commands that hand their work to a daemon. Pando can stop only the descendants of a child.
+//! Recognizes commands that hand their work to a daemon, such as `docker run`. Pando can stop only the descendants of a
+//! child, so it could not stop that work.
 
 use crate::types::spec::Command;
 
 const CONTAINER_TOOLS: [&str; 6] = ["docker", "docker-compose", "podman", "podman-compose", "nerdctl", "ctr"];
 const STARTING_WORDS: [&str; 4] = ["run", "start", "up", "exec"];
 
-/// The warning for such a command. It also looks into the text after `sh -c`, and behind wrappers such as `sudo`.
+/// Returns a warning if the command hands its work to a daemon, as `docker run` does. It also looks into the text after
+/// `sh -c`, and behind wrappers such as `sudo`.
 pub(super) fn warning(command: &Command) -> Option<String> {
     of_shell_text(&command.to_string())
 }
 
-/// Works like [`warning`] for a file whose name or first line shows that it is a shell script. Comments do not count.
+/// Returns a warning if a shell script hands its work to a daemon, as `docker run` does. A file counts as a shell
+/// script if its name or first line shows that. Comments in the script are ignored.
 #[cfg(feature = "spec-files")]
 pub(crate) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
     let text = str::from_utf8(content).ok()?;
