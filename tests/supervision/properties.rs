@@ -110,6 +110,7 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (planned::run, 83, "a group that fitted without its dismissed spare kept waiting"),
         (planned::run, 97, "a pool that was removed and added again waited for its old spare for ever"),
         (planned::run, 793, "a group that could move without its dismissed spare stayed on a drained node"),
+        (planned::run, 202_612_300_106, "a pool that its group stopped forgot to dismiss its spare workers"),
         (outages::run, 202_612_290_158, "a cut-off temporary child that became permanent was never replaced"),
         (planned::run, 202_612_300_605, "pools left a drained node over and over, beside an unstarted temporary child"),
         (planned::run, 202_612_300_186, "the checks took an event about many children for one about their root"),

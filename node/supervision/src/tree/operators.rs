@@ -17,7 +17,7 @@ use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::state::turns::{turn_taker, update_policy};
 use crate::tree::isolation::retry_failed_below;
-use crate::tree::rollouts::review_updates_below;
+use crate::tree::rollouts::review_planned_work_below;
 use crate::versions::{RULES_4, RULES_7};
 
 impl Transition<'_> {
@@ -54,7 +54,7 @@ impl Transition<'_> {
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
         self.member(path).hold = Hold::None;
-        review_updates_below(self, path);
+        review_planned_work_below(self, path);
         self.member(path).let_run(|then| matches!(then, Then::Down(_)));
         if parent_up && self.member(path).is_down() {
             self.forgive(path);
@@ -168,7 +168,7 @@ impl Transition<'_> {
     }
 
     fn restart_now(&mut self, path: &Path) {
-        review_updates_below(self, path);
+        review_planned_work_below(self, path);
         let member = self.member(path);
         member.hold = Hold::None;
         match &member.body {

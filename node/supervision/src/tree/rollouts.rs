@@ -102,10 +102,13 @@ pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
 
 /// Makes the rolling updates check the processes below a supervisor again. Call it if the supervisor starts or stops,
 /// because that changes whether those processes are meant to run.
-pub(crate) fn review_updates_below(change: &mut Transition<'_>, supervisor: &Path) {
+pub(crate) fn review_planned_work_below(change: &mut Transition<'_>, supervisor: &Path) {
     if change.cluster.follows(RULES_8) {
         let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
         change.agenda.add_each(FollowUp::AdvanceWaits, below);
+        // A pool that stops has no use for its spare workers.
+        let spares = within(change.cluster.index.turns.spares(), supervisor).cloned();
+        change.agenda.add_each(FollowUp::OfferTurn, spares);
     }
 }
 

@@ -16,7 +16,7 @@ use crate::state::queries::{is_drained, is_held_or_removed};
 use crate::state::steps::NEXT_STEP;
 use crate::state::subtree::name_below;
 use crate::state::transition::Transition;
-use crate::tree::rollouts::review_updates_below;
+use crate::tree::rollouts::review_planned_work_below;
 use crate::versions::{RULES_3, RULES_7};
 
 impl Transition<'_> {
@@ -65,7 +65,7 @@ impl Transition<'_> {
     fn begin_stop(&mut self, path: &Path, then: Then) {
         self.cancel_timer(path);
         self.reindex_leaving(path);
-        review_updates_below(self, path);
+        review_planned_work_below(self, path);
         let now = self.now();
         let delayed_until = match self.supervisor(path).group() {
             Some(Group::TakingDown { not_before, .. } | Group::Pending { pending: Pending { not_before, .. }, .. }) => {
@@ -238,7 +238,7 @@ impl Transition<'_> {
             Body::Supervisor(_) => {
                 self.cancel_timer(path);
                 self.supervisor(path).phase = SupervisorPhase::Down(reason);
-                review_updates_below(self, path);
+                review_planned_work_below(self, path);
             }
         }
     }
