@@ -120,7 +120,7 @@ impl Transition<'_> {
         }
         match self.token_named(&token.name) {
             Some(old) if self.cluster.tokens[&old].expires <= self.wall() => {
-                _ = self.cluster.records().tokens.remove(&old)
+                _ = self.cluster.records().tokens.remove(&old);
             }
             Some(_) => return Err(TokenRefusal::Exists(token.name).into()),
             None if self.cluster.tokens.len() >= MAX_TOKENS => {

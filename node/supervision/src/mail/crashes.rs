@@ -120,7 +120,7 @@ impl Mail<'_> {
         let (at, number) = (&held.mailbox, held.message);
         self.note_attempt(at, number, self.crash_attempt(held, run, cause, Payer::Nobody));
         self.mailbox(at).failure_record(number, |failure_record| {
-            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::Among(1))
+            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::Among(1));
         });
         self.put_back(at, number, false);
     }
@@ -138,7 +138,7 @@ impl Mail<'_> {
         for held in suspects {
             self.note_attempt(at, held.message, self.crash_attempt(held, run, cause, Payer::Undecided));
             self.mailbox(at).failure_record(held.message, |failure_record| {
-                (failure_record.accused, failure_record.undecided) = (true, 1)
+                (failure_record.accused, failure_record.undecided) = (true, 1);
             });
         }
         let messages: Vec<u64> = suspects.iter().map(|held| held.message).collect();

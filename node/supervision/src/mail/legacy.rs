@@ -62,7 +62,7 @@ impl Mail<'_> {
                     let state = mailbox.messages.get(*number).map(|message| message.state);
                     if !matches!(state, Some(State::Held(_))) {
                         mailbox.failure_record(*number, |failure_record| {
-                            failure_record.suspicion = Suspicion::Among(half)
+                            failure_record.suspicion = Suspicion::Among(half);
                         });
                     }
                 }

@@ -93,7 +93,7 @@ impl Mail<'_> {
         self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
         self.charge_message(at, *number);
         self.mailbox(at).failure_record(*number, |failure_record| {
-            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None)
+            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None);
         });
         // Count the failure towards the worker's sickness, unless the worker is stopping. The failures of an old
         // version must not make its replacement sick.
