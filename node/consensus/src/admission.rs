@@ -52,8 +52,9 @@ impl<'a> Admission<'a> {
             matches!(&write.change, Change::Restore(step) if !matches!(step.action, RestoreAction::Tree(..)));
         let fits = match write.change.operation() {
             Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
-            // A full restore replaces the state of an empty cluster. So compare its size with the capacity that the
-            // voter's memory limit allows, and ignore how much memory the voter uses now.
+            // A restore of a whole backup replaces the state of an empty cluster. So compare the backup's size with
+            // `planned`, the capacity that follows from the voter's memory limit alone. The voter's current memory
+            // usage does not matter.
             _ if replaces_state => growth <= capacity.planned + ALWAYS_ADMITTED_BYTES,
             _ => holds + added <= capacity.now + ALWAYS_ADMITTED_BYTES,
         };
@@ -133,8 +134,9 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
             RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
             RestoreAction::Add { .. } | RestoreAction::Finish { .. } => 0,
             RestoreAction::Tree(_, TreeStep::Begin { .. }) => 0,
-            // A tree is restored in several steps, and its size is not known in advance. So count the members that have
-            // arrived so far, and the sizes that its mailboxes have announced for their messages.
+            // Estimate the size of a tree that is being restored from a backup. The tree arrives in several commands,
+            // so its total size is not known in advance. Add up the members that have arrived so far, and the bytes of
+            // messages that the backup states for its mailboxes.
             RestoreAction::Tree(..) => cluster.restore.as_ref().map_or(0, |restore| {
                 let staged = &restore.staged;
                 staged.members.len() as u64 * MEMBER_BYTES + staged.mail.values().map(|one| one.bytes).sum::<u64>()
@@ -190,8 +192,9 @@ fn count_members(supervisor: &SupervisorSpec, with_spawned: bool) -> u64 {
     1 + below.sum::<u64>()
 }
 
-/// The bytes of messages that the cluster accepts even if memory is short, so that work continues. Trees may exceed the
-/// capacity by the same amount, so that an operator can add workers to a full cluster.
+/// Mailboxes may always hold this many bytes of messages, even if a voter is short of memory, so that work continues.
+/// Trees may exceed a voter's memory capacity by the same amount, so that an operator can add workers to a full
+/// cluster.
 const ALWAYS_ADMITTED_BYTES: u64 = 2 << 20;
 /// The bytes by which a tree's spec may grow without a memory check. An operator may need a small edit to end a memory
 /// shortage, so the shortage must not block that edit.

@@ -104,8 +104,8 @@ pub struct Proposal {
     pub epoch: Option<u64>,
     /// Receives the outcome of the command, once this node has applied it.
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
-    /// The proposal's reservation in one of the [`MailLane`]'s budgets, which limit the bytes of pending commands. The
-    /// reservation is released when the proposal is answered or dropped.
+    /// This command's share of a semaphore in [`MailLane`], which limits the total bytes of uncommitted commands. The
+    /// share is released when the proposal is answered or dropped.
     pub permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -200,9 +200,9 @@ const MESSAGE_BUDGET_KIB: usize = 5 << 10;
 /// The most KiB of workers' results (settlements) that may wait to be committed. These 3 MiB hold three of the largest
 /// batches that a node sends.
 const SETTLEMENT_BUDGET_KIB: usize = 3 << 10;
-/// The most KiB of client writes, other than new messages, that may wait to be committed. A further write waits in the
-/// task that submits it. There it still counts against the node's memory limit, and it is dropped if that task gives
-/// up.
+/// The most KiB of client writes, other than new messages, that may be queued for the log or uncommitted. Beyond that,
+/// the task that submits a write waits before queueing it. Unlike a queued write, a waiting one still counts against
+/// the node's memory limit, and is dropped if its task is cancelled.
 const WRITE_BUDGET_KIB: usize = 8 << 10;
 
 /// A request to confirm with a majority of the voters that this node still leads.
@@ -239,15 +239,17 @@ pub enum Proof {
     /// Waits until a majority answers the next regular round of Raft heartbeats. The leader uses this before it renews
     /// leases. It does not wait until this leader's newest entries are applied.
     NextHeartbeat,
-    /// Like [`Self::NextHeartbeat`], but the leader starts a round of heartbeats at once. The leader of a large cluster
-    /// uses this before it renews leases.
+    /// Starts an extra round of Raft heartbeats at once, and waits until a majority answers it. The leader of a large
+    /// cluster uses this before it renews leases. It does not wait until this leader's newest entries are applied.
     ImmediateHeartbeat,
     /// Starts a round of heartbeats at once, and waits until a majority has answered and all committed entries are
     /// applied. A read uses this to be sure that the state is current.
     Linearizable,
-    /// Succeeds at once if a majority has answered this leader recently, and otherwise works like
-    /// [`Self::Linearizable`]. Writes would be safe without this check. With it, a leader that has lost its majority
-    /// refuses a write, instead of logging it and leaving its outcome unknown.
+    /// Succeeds at once if a majority has answered this leader recently. Otherwise it starts a round of heartbeats and
+    /// waits for a majority, as [`Self::Linearizable`] does.
+    ///
+    /// The leader uses this before a client's write, although Raft is safe without it. A leader that has lost its
+    /// majority can then refuse the write, instead of logging it and leaving its outcome unknown.
     RecentHeartbeat,
 }
 
@@ -428,9 +430,11 @@ impl Control {
         self.leadership.borrow().leads
     }
 
-    /// Waits until this node leads and the cluster uses an older version of the state machine's rules than `known`.
-    /// Returns the version in use. That version only rises, so a change of the state alone cannot end the wait, and
-    /// only changes of leadership are watched.
+    /// Waits until this node leads while the cluster uses an older version of the state machine's rules than `known`.
+    /// Returns the version in use.
+    ///
+    /// This wakes only on changes of leadership. That is enough because the cluster's version never falls: once it has
+    /// reached `known`, no change of the state can end the wait.
     pub async fn leads_by_rules_below(&self, known: u32) -> u32 {
         let mut leadership = self.leadership.clone();
         loop {
@@ -457,8 +461,8 @@ impl Control {
         self.leadership.borrow().votes
     }
 
-    /// Queues a command for the log behind earlier ones, and returns the receiver of its outcome. `permit` holds the
-    /// bytes that were reserved for the command in the [`MailLane`], and is released once the command is answered.
+    /// Queues a command for the log behind earlier ones, and returns the receiver of its outcome. `permit` is the
+    /// command's share of a limit on uncommitted bytes (see [`MailLane`]). It is released once the command is answered.
     pub async fn submit(
         &self,
         command: Command,
@@ -469,7 +473,8 @@ impl Control {
         outcome
     }
 
-    /// Works like [`Self::propose_in`], but returns the receiver of the outcome instead of waiting for it.
+    /// Queues a command for the log, and returns the receiver of its outcome. The command is written only if this node
+    /// is still in the period of leadership with the number `epoch` (see [`Leadership::epoch`]).
     pub async fn submit_in(&self, epoch: u64, command: Command) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         self.send(command, Some(epoch)).await
     }
@@ -486,8 +491,8 @@ impl Control {
         self.send(command, None).await.await.unwrap_or(Err(NotProposed::Unknown))
     }
 
-    /// Works like [`Self::propose`], but writes the command only during this node's period of leadership with the
-    /// number `epoch`. If that period is over, the error is [`NotProposed::NotLeader`].
+    /// Puts a command into the log and waits until it is applied here. The command is written only if this node is
+    /// still in the period of leadership with the number `epoch`. Otherwise the error is [`NotProposed::NotLeader`].
     pub async fn propose_in(&self, epoch: u64, command: Command) -> Result<Outcome, NotProposed> {
         self.send(command, Some(epoch)).await.await.unwrap_or(Err(NotProposed::Unknown))
     }

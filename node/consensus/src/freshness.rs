@@ -1,7 +1,7 @@
 //! Tracks whether this voter's state is current, which means that a leader with a majority confirms it.
 //!
 //! ```text
-//!   health, metrics ── view() ──► a task in the api crate ── a read with a proof ──► the leader
+//!   health, metrics ── view() ──► a task in the api crate ── a linearizable read ──► the leader
 //!   stale reads ────── seen() ──► the result of that task's last check
 //! ```
 //!

@@ -18,8 +18,9 @@ const CORRECTION_MILLIS: u64 = 3 * 3_600_000;
 pub struct JobHold(pub u64);
 
 impl JobHold {
-    /// Returns when the leader should fire a cron schedule that is due at `due`. A job is delayed until this hold ends,
-    /// but never so long that its schedule would skip the firing as missed.
+    /// Returns when the leader should fire a cron schedule that is due at `due`. A schedule that starts a job waits
+    /// until the time in `self`, so that a new leader can first notice dead nodes. But if the schedule skips firings
+    /// that are later than `missed_after`, it waits at most half of that time.
     fn release(self, cluster: &Cluster, due: u64, id: &ScheduleId) -> u64 {
         if !id.is_of_job || self.0 <= due {
             return due;
@@ -33,7 +34,8 @@ impl JobHold {
     }
 }
 
-/// The wall-clock time at which the next scheduled message or cron schedule is due. `hold` may postpone cron jobs.
+/// The wall-clock time at which the next scheduled message or cron schedule is due. Cron jobs may be postponed until
+/// `hold`, the time before which a new leader avoids starting them.
 pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
     let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due);
     for (due, id) in &cluster.timetable.by_due {

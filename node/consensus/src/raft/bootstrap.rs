@@ -7,9 +7,10 @@
 //!   then wait until the first membership is committed
 //! ```
 //!
-//! The configuration may be outdated, because voters are added and removed at run time. So an empty node also watches
-//! for signs of a cluster: Raft messages for the id that it has lost, and a leader's announcement. A node that is
-//! configured as the only voter has nobody to ask, so it waits a while for such signs before it initialises.
+//! The configuration may be outdated, because voters are added and removed at run time. So a node without data also
+//! watches for two signs that a cluster exists. One is a Raft message for another Raft id, which the node must have had
+//! before it lost its data. The other is a leader's announcement. A node that is configured as the only voter has
+//! nobody to ask, so it waits a while for such signs before it initialises.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -161,7 +162,8 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
     let mut last_logged = String::new();
     let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
-        // `rules` is only a placeholder here, because `decide` does not read it.
+        // Build this node's own answer to the question that `ask` sends to the other voters. The version in `rules` is
+        // only a placeholder, because `decide` does not read it.
         let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
         let answers = ask(peers, configured, introduction).await;
         match decide(own, configured, &answers, evidence.cluster_exists()) {

@@ -1,11 +1,13 @@
 //! Elects a new leader within milliseconds if the leader's process dies, without waiting for an election timeout.
 //!
-//! Each follower holds a liveness connection to the leader. If that closes and cannot be opened again, the process is
-//! gone. The followers then take turns in the order of their names. At its turn, a follower that still has the same
-//! leader cancels that leader's lease in openraft and campaigns. If nobody wins, it campaigns again in the usual way.
+//! Each follower holds a connection to the leader just to see that it lives. If that connection closes and cannot be
+//! opened again, the leader's process is gone. The followers then campaign one after another, in the order of their
+//! names, until one wins. Openraft normally refuses votes for a while after the last heartbeat. The candidate avoids
+//! that wait by presenting its campaign as a transfer of leadership. If nobody wins, it campaigns again in the usual
+//! way.
 //!
-//! Such a takeover would depose a healthy leader too. So a leader that is merely silent is left to the election
-//! timeouts. The death of the process proves nothing about the node's children.
+//! Such a campaign would depose a healthy leader too, so a leader that is merely silent is left to the election
+//! timeouts. This module only elects a leader. It does not conclude that the dead node's children have ended.
 
 use std::time::Duration;
 
@@ -112,8 +114,8 @@ async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
 
 /// Campaigns up to two more times if this voter's first campaign has produced no leader.
 ///
-/// For example, the first candidate loses because it lacks the dead leader's last entry. It has voted for itself, so
-/// the second candidate may lack that vote in the same term and lose too. These further campaigns begin with a
+/// An election can fail like this: voter A campaigns first, and loses because it lacks the dead leader's last entry.
+/// Voter B campaigns next in the same term, and loses because A has already voted for itself. The retries begin with a
 /// pre-vote, so they cannot depose a leader that was elected meanwhile.
 async fn campaign_again(raft: &Raft, election: Duration, under_way: &Election) {
     for _ in 0..2 {

@@ -34,9 +34,10 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         // A voter whose disk ignores fsync may lose entries that it has acknowledged. With this setting, the leader
         // sends them again. Without it, an assertion in openraft would stop the leader.
         //
-        // Only the leader's record of that follower's progress moves back, and never the commit index. The follower
-        // counts toward no new quorum for a lost entry until it has stored that entry again. Meanwhile the entry has
-        // one copy less, and a voter that lost its vote can vote twice in a term. No setting prevents that.
+        // The leader only lowers its record of how much of the log that voter has. The commit index never moves back,
+        // and the voter counts toward the majority for a lost entry only after storing it again. Two risks of such a
+        // disk remain with any setting: a lost entry has one copy less until it is resent, and a voter that has lost
+        // its saved vote can vote twice in a term.
         allow_log_reversion: Some(true),
         // Turn off openraft's own snapshots and purges, because it only counts entries. `storage::retention` triggers
         // both instead, based on the bytes in the log and on the entries that followers still need.
@@ -48,8 +49,9 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         // Make the queue of work for the state machine very long. If it filled up, Raft's core would block and answer
         // no heartbeat. The capacity costs nothing, because only queued items take memory.
         state_machine_channel_size: Some(1 << 20),
-        // A leader that has lost its majority alternates between silence and sending, each for this long. The silence
-        // lets the other voters elect a new leader, and the sending finds a majority that has returned.
+        // A leader that has lost its majority alternately stops and resumes its heartbeats, each for this long. The
+        // pauses let the other voters time out and elect a new leader. The heartbeats in between let this leader notice
+        // if its majority is reachable again.
         quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
         ..Config::default()
     }

@@ -34,13 +34,16 @@ pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::
     introduction(call(peers, Lane::Probe, name, address, Request::WhoAreYou).await?)
 }
 
-/// Works like [`introduce`] for a node that is about to be added to the Raft group. The node may have log entries from
-/// an earlier attempt to add it that was never committed. It is then still reported as not initialised.
+/// Asks a node that is about to be added to the Raft group for its name, Raft id and supported version.
+///
+/// In the result, `initialised` is false if the node was never a committed member, even if it has log entries. Such
+/// entries come from an unfinished attempt to add it, and must not block another attempt.
 pub(super) async fn introduce_new_member(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
     let mut introduced = introduce(peers, name, address).await?;
     if introduced.initialised {
         let asked = send_request(peers, name, address, Request::HaveYouTakenPart).await;
-        // An older release cannot answer whether it was ever a committed member. Such a node counts as initialised.
+        // Treat the node as empty only if it answers that it was never a committed Raft member. An older release cannot
+        // answer that question, so it still counts as initialised.
         introduced.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
     }
     Ok(introduced)

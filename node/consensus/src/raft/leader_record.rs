@@ -17,9 +17,9 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
         if let Some(members) = members_of(&stored).filter(|_| leads) {
-            // Update this node's list of voter addresses directly. The list normally arrives over the node's session.
-            // But if the only voter has changed its address, the node would keep dialling the old one and never get the
-            // list.
+            // Update this node's list of voter addresses directly. A node normally gets that list by connecting to the
+            // leader, even if it is the leader itself. If this node is the only voter and has changed its address, it
+            // would keep dialling its old address and never get the new list.
             directory.learn(members.clone());
             let mut now = ReportedLeadership { leader: Some(control.own.clone()), ..ReportedLeadership::default() };
             for member in members.members {

@@ -27,9 +27,9 @@ const LONGEST_STALL: Duration = Duration::from_secs(30);
 /// Follows Raft's metrics and the applied state, and publishes who leads. If no majority has answered this leader for
 /// `silence`, it names no leader, because another voter may lead by then.
 ///
-/// `known` is the newest list of members that the cluster has sent. A voter that was removed while it was away learns
-/// that from this list and not from its log, and stops campaigning. `is_founding_voter` says whether this node counts
-/// as a voter before the first membership exists.
+/// `known` is the newest list of Raft members that this node has received outside the log. A voter that was removed
+/// while it was away gets no more log entries, so only this list can tell it to stop campaigning. `is_founding_voter`
+/// says whether this node counts as a voter before the first membership exists.
 ///
 /// This returns only if Raft's core or the state machine has stopped. The error gives the reason, and the process must
 /// then exit.
@@ -42,8 +42,8 @@ pub async fn follow(
     silence: Duration,
     state_ended: CancellationToken,
 ) -> Result<(), String> {
-    // Raft has two kinds of metrics. The loop mostly waits on `server_metrics`, which on a leader change only with the
-    // leadership or the members. `metrics` would wake it for every entry and heartbeat.
+    // Openraft has two channels of metrics. The loop below mostly waits on `server_metrics`, which changes only if the
+    // leader or the members change. The full `metrics` would wake the loop for every entry and heartbeat.
     let mut server_metrics = raft.server_metrics();
     let mut metrics = raft.metrics();
     let mut leader_term = LeaderTerm::default();
@@ -72,8 +72,8 @@ pub async fn follow(
             biased;
             () = state_ended.cancelled() => return Err(why_ended(&raft, STATE_ENDED)),
             changed = server_metrics.changed() => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
-            // While no leader is known, also wake on the full metrics. They show when a majority answers this node
-            // again.
+            // While no leader is known, also wake on every change of Raft's detailed `metrics`. This node may be a
+            // leader that has lost its majority, and only these metrics show when the majority answers again.
             changed = metrics.changed(), if is_unnamed => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
             // If this node was just elected, wake on changes of the state, to notice when its first entry is applied.
             changed = published.changed(), if is_beginning => if changed.is_err() { return Err(why_ended(&raft, STATE_ENDED)) },
@@ -166,8 +166,9 @@ fn read(
     Leadership { leader, term: server_metrics.vote.leader_id.term, leads, epoch, votes: before.votes, without_since }
 }
 
-/// The term in which this node leads. The metrics name a leader as soon as it has won, but Raft accepts its entries
-/// only once its vote is saved as committed (see [`openraft::Raft::as_leader`]).
+/// The term in which this node leads, or `None` if it cannot write entries yet. Openraft's metrics name a leader as
+/// soon as it has won the election. But openraft accepts its entries only once it has also marked the leader's vote as
+/// `committed`, so this checks both (see [`openraft::Raft::as_leader`]).
 fn own_leadership(server_metrics: &RaftServerMetrics<Types>) -> Option<CommittedLeaderId> {
     let has_won = server_metrics.state.is_leader() && server_metrics.current_leader == Some(server_metrics.id);
     (has_won && server_metrics.vote.committed).then_some(server_metrics.vote.leader_id)
@@ -203,8 +204,8 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
             if requests.is_empty() {
                 continue;
             }
-            // A lease renewal may have to wait for the running round of heartbeats and then for the next one. So it
-            // gets three times the time limit of a linearizable read.
+            // Give the leadership checks for lease renewals three times as long as those for reads. Such a check may
+            // have to wait for the running round of heartbeats to end, and then for the whole next round.
             let raft = raft.clone();
             let limit = if proof_kind == Proof::Linearizable { limit } else { limit * 3 };
             drop(tokio::spawn(async move {
@@ -250,8 +251,9 @@ pub(super) async fn while_quorum_answers<T>(
     while_moving(committed_with_quorum, silence, writing).await
 }
 
-/// Runs `work`, but gives up if `position` returns `None` or stays the same for [`LONGEST_STALL`]. It checks once in
-/// each `period`.
+/// Runs `work` for as long as the log index that `position` returns keeps changing. It checks once in each `period`,
+/// and gives up if that index is `None` or has not changed for [`LONGEST_STALL`]. The error is the time that it has
+/// waited.
 async fn while_moving<T>(
     position: impl Fn() -> Option<u64>,
     period: Duration,
@@ -276,8 +278,10 @@ async fn while_moving<T>(
     }
 }
 
-/// Confirms with a round of heartbeats that this node still leads. Openraft's leader lease cannot replace that round,
-/// because voters that see the leader's connection close elect a successor before that lease ends.
+/// Confirms with a round of heartbeats that this node still leads.
+///
+/// Openraft's leader lease, a time after each heartbeat in which followers refuse to vote, would save that round. It is
+/// unsafe here, because Pando's voters elect a successor at once if their connection to the leader closes.
 async fn is_proven(raft: &Raft, proof_kind: Proof, limit: Duration) -> bool {
     let now = proof_kind == Proof::Linearizable;
     let option =

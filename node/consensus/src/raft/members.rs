@@ -293,13 +293,14 @@ impl MembershipTask {
                 report(&name, &actual, &now);
             }
             first_seen.insert(key, since);
-            // Replace the voter only once its old session has ended, so that at most its new session has a lease.
-            // Sessions without a lease are not counted. Their children may still run, but take no part in Raft.
+            // Check whether the voter that lost its data may be replaced yet. The session that it had before the loss
+            // must have ended, so the node may hold at most one lease, that of its new session. An old session whose
+            // lease has expired does not matter, even if its children still run, because children take no part in Raft.
             let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
             let is_over = since.elapsed() >= self.session_is_over && leases <= 1;
             for step in replacement(&name, &actual, is_over, &now) {
-                // Read the membership again, because the previous step has changed it and each write must name the
-                // current one.
+                // Read the id of the newest membership entry again before each step. A membership change succeeds only
+                // if it names that entry, and the previous step may have written a new one.
                 let Some(entry) = self.membership_view().map(|now| now.entry) else { return };
                 match self.replace(&name, &step, entry).await {
                     Ok(()) => info!(%name, ?step, "a member that lost its data is replaced"),
@@ -343,8 +344,9 @@ impl MembershipTask {
         if !probe(&self.peers, name, address).await.is_ok_and(|introduced| introduced.raft_id == *raft_id) {
             return Err(NotChanged::Refused(format!("it does not answer at {address}")));
         }
-        // Refuse the new address if the node also still runs at the stored one. That happens if its data folder was
-        // copied: the original answers this request, and thereby advertises the stored address again.
+        // Refuse the new address if the node also still runs at the old one, as happens if its data folder was copied.
+        // A node advertises its address in each handshake. So if the original answers here, it advertises the old
+        // address again, and `new_address` returns `None`.
         if probe(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
             return Err(NotChanged::Refused("another process with its name runs at the stored address".into()));
         }
@@ -419,8 +421,8 @@ fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
 
 /// The time between two periodic checks.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A refused membership change is retried for this long. With one more request to a node and one write to the log, the
-/// total stays below the 4 s that the API waits for the leader.
+/// How long the leader retries a membership change that cannot be made yet. The last attempt may add one request to a
+/// node and one write to the log. Even then, the answer comes within the 4 s that the API waits for the leader.
 const RETRY_FOR: Duration = Duration::from_millis(1_500);
 /// The pause after a failed attempt to reach a Raft member at its new address. The pause is needed because each failed
 /// attempt delays other membership changes by up to a second.

@@ -222,8 +222,9 @@ impl Link {
     /// Asks the follower whether it already has most of a large append, and if so removes those entries from the
     /// request.
     ///
-    /// A new leader finds the end of each follower's log by sending appends, which often repeat known entries. It can
-    /// renew no lease until then. On a slow link, one needless large entry could take long enough for leases to expire.
+    /// A new leader finds the end of each follower's log by sending appends, which often repeat entries that the
+    /// follower has. The leader can renew no lease until a majority has caught up with its log. On a slow link,
+    /// resending one large entry could delay that for so long that leases expire.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
         let Some(position) = entry_to_probe(&request.entries) else { return request };
         let prev_log_id = Some(request.entries[position].log_id);
@@ -261,8 +262,9 @@ impl Link {
     }
 }
 
-/// Picks the entry to ask a follower about before a large append is sent. It is the latest entry that, together with
-/// those after it, exceeds [`SENT_UNASKED`] bytes. Returns its position, or `None` if the whole append is smaller.
+/// Picks the entry of a large append that the leader asks the follower about, to avoid resending what the follower has.
+/// It is the earliest entry after which at most [`SENT_UNASKED`] bytes remain, so little is left to send if the
+/// follower has it. Returns its position, or `None` if the whole append is within that size.
 fn entry_to_probe(entries: &[Entry]) -> Option<usize> {
     let mut bytes = 0;
     entries.iter().rposition(|entry| {
@@ -435,9 +437,9 @@ impl NetStreamAppend<Types> for Link {
 impl NetVote<Types> for Link {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
-        // Hold back the voter's answer until this candidate's own vote is on disk. It cannot lead before that anyway.
-        // If it won first and then waited for the disk, openraft would count that time as lost contact with the
-        // majority.
+        // Pass the other voter's answer to openraft only once this candidate's own vote is on disk. The candidate
+        // cannot lead or send heartbeats before that anyway. If openraft saw it win earlier, it would count the wait
+        // for the disk as time without contact to the majority.
         self.election.written().await;
         answer
     }

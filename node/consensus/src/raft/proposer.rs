@@ -59,7 +59,8 @@ pub struct Proposer {
     pub mail: mpsc::Receiver<Proposal>,
     /// The wall clock, whose time is recorded in each log entry.
     pub wall: WallClock,
-    /// The time for which a new leader starts no cron jobs, because it may still consider a dead node alive.
+    /// How long a new leader waits before it starts cron jobs. At first it may still consider a dead node alive, and a
+    /// job that it placed there would fail.
     pub job_hold_time: Duration,
     /// Records how long each entry takes until it is applied.
     pub took: Durations,
@@ -100,8 +101,9 @@ impl Proposer {
     pub async fn run(mut self) {
         loop {
             let led = self.leadership.borrow_and_update().clone();
-            // Start proposing only if Raft is still in the term that `led` describes. If this node has won a later
-            // term, wait until `leadership` reports that the first entry of that term is applied.
+            // Start writing commands only if this node leads in the same Raft term that the status `led` reports. That
+            // status can lag: the node may already have won a later term, but not yet applied its first entry. In that
+            // case, wait below for the next status.
             if led.leads
                 && let Ok(leader) = self.raft.as_leader()
                 && leader.to_committed_leader_id().term == led.term
@@ -174,9 +176,11 @@ impl Proposer {
             if waiting.is_empty() && !is_tick {
                 continue;
             }
-            // Put the command for due cron schedules first, so that a waiting spec change cannot cancel a firing that
-            // is already due. If that command has left no room for others in the last entry, skip it this time, so that
-            // they do not starve.
+            // Put the command that fires due schedules at the front of the next log entry, so that a waiting spec
+            // change cannot cancel a firing that is already due.
+            //
+            // That command may be so costly that it gets an entry to itself. If that has just happened, leave it out
+            // this time, so that the other waiting commands do not starve.
             let others = waiting.len();
             if !is_turn_of_others && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
@@ -187,8 +191,10 @@ impl Proposer {
         }
     }
 
-    /// Writes a command that restarts the `stop_after` countdown of each unreachable child, so that the full time
-    /// passes on this leader's clock. Returns whether the command was applied.
+    /// Writes a command that restarts the `stop_after` countdowns, and returns whether it was applied.
+    ///
+    /// A child with `stop_after` keeps running for that long on a node that is cut off, so it must not be replaced
+    /// earlier. A new leader restarts these waits, so that it measures the whole time on its own clock.
     async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
         let (proposal, outcome) = Proposal::new(Command::RestartCountdowns, None);
         self.write(clock, id, &mut vec![proposal]).await;
@@ -220,7 +226,7 @@ impl Proposer {
     }
 
     /// Returns the command that fires the scheduled messages and cron schedules that are due. Returns `None` if none is
-    /// due, or if this leader has not yet checked its wall clock.
+    /// due, or if this leader has not yet compared its wall clock with those of the other voters.
     fn scheduled(&self, epoch: u64, hold: JobHold) -> Option<Command> {
         self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(epoch))?;
         let cluster = self.published.borrow().cluster.clone();

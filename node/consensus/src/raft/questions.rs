@@ -173,7 +173,8 @@ mod tests {
     use super::*;
     use crate::raft::fixture::TestVoter;
 
-    /// Transfers the leadership of n1, whose successor n2 has just died. Only n3 can win the election that follows.
+    /// Asks the leader n1 to transfer its leadership to `to` just after n2 has died, while n1 still believes that n2 is
+    /// up. Only n3 can win the election that follows.
     async fn transfer_to_dead_voter(to: Option<&str>) -> Result<NodeName, String> {
         // The transfer must start within the second in which n1 still believes that the dead n2 answers. A busy machine
         // may miss that second, so try up to five times.

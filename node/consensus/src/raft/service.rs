@@ -55,7 +55,8 @@ pub struct Service {
     /// This node's list of voter addresses. The nodes in it may send Raft requests even if they are not in the
     /// membership.
     pub directory: Directory,
-    /// Records whether a request has shown that a cluster exists.
+    /// Set when a peer's request shows that the cluster already exists, such as a leader's announcement. A node with an
+    /// empty data folder checks this flag, so that it does not create a second cluster after losing its data.
     pub evidence: Evidence,
     /// The newest version of the state machine's rules that this node reports as supported when the leader asks.
     pub rules: u32,
@@ -63,7 +64,8 @@ pub struct Service {
     pub election: Election,
 }
 
-/// Whether this process has seen a sign that a cluster exists. Clones share the flag, and it is never reset.
+/// Whether a Raft request from a peer has shown that the cluster already exists. If so, a node with an empty data
+/// folder must not create a new one. Clones share the flag, and it is never reset.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence(Arc<AtomicBool>);
 
@@ -141,8 +143,9 @@ impl Service {
         let previous = heartbeat.prev_log_id;
         let is_empty = heartbeat.entries.is_empty();
         let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
-        // Race openraft's full answer against a quick check that this voter follows the sender. Poll the full answer
-        // first, so that openraft processes the heartbeat before the check reads its vote.
+        // Answer the heartbeat with whichever comes first: openraft's own answer, which may wait for the disk, or a
+        // check in memory that this voter follows the sender. Poll openraft first, because the heartbeat itself may
+        // make this voter follow the sender, and the check must see that.
         let response = tokio::select! {
             biased;
             response = &mut answered => response,
@@ -233,9 +236,11 @@ impl Service {
         }
     }
 
-    /// Converts a received vote request into openraft's type. If it is part of a transfer of leadership, this voter may
-    /// grant it even while openraft's lease for its current leader still runs. That is safe, because Pando never relies
-    /// on that lease: it confirms reads and lease renewals with a majority.
+    /// Converts a received vote request into openraft's type.
+    ///
+    /// Openraft normally refuses to vote for a while after each heartbeat of the leader. This lifts that rule if the
+    /// request is part of a transfer of leadership. That is safe, because a Pando leader never relies on the rule: it
+    /// confirms every read and lease renewal with a majority.
     async fn vote_request(&self, ballot: Ballot) -> io::Result<VoteRequest<Types>> {
         let mut request = VoteRequest::from(ballot);
         if ballot.transfer {
@@ -245,9 +250,12 @@ impl Service {
         Ok(request)
     }
 
-    /// Passes a transfer of leadership to openraft. Openraft would drop the transfer unless the old leader's last entry
-    /// reaches this node's disk within an election timeout. So this removes that condition if the entry is already in
-    /// memory. That is safe, because the successor syncs its own vote, and with it the entry, before it leads.
+    /// Passes a transfer of leadership to openraft.
+    ///
+    /// The request names the old leader's last entry, and openraft drops the transfer unless that entry reaches this
+    /// node's disk within an election timeout. To survive a slow disk, this removes the entry from the request if it is
+    /// already in memory. That is safe, because the successor syncs its vote before it leads, which also syncs the
+    /// entry.
     async fn handle_transfer(
         &self,
         request: TransferLeaderRequest<Types>,
@@ -366,7 +374,7 @@ fn follows(state: &RaftState<Types>, vote: Vote, previous: Option<LogId>) -> boo
     *state.vote_ref() == vote && state.log_ids.last() >= previous.as_ref()
 }
 
-/// Whether the holder of a certificate may speak as the voter `claimed`.
+/// Checks that the sender of a Raft request may use the Raft id `claimed`. `peer` is the name in its certificate.
 fn check_sender(
     peer: &PeerName,
     claimed: RaftId,

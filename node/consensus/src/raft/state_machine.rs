@@ -67,8 +67,8 @@ impl Rules {
 /// A snapshot in openraft's form.
 pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, Snapshot>;
 
-/// Copies two kinds of events to the node's diagnostic log: failed trees, and changes that a request has made. The
-/// replicated state keeps events for a shorter time.
+/// Copies two kinds of events to the node's diagnostic log: failed trees, and changes that a request has made. They can
+/// then still be found after the replicated state has dropped them.
 ///
 /// A node that starts replays old Raft entries, which produce their events again. To avoid duplicates, events from well
 /// before `started`, the node's start time, are skipped.
@@ -101,7 +101,7 @@ pub struct StateMachine {
     /// When this node applied the newest timestamp in the log. See [`Published::at`].
     at: Instant,
     panics: u64,
-    /// When this machine was opened, in milliseconds of the wall clock.
+    /// The wall-clock time at which this state machine was opened, in milliseconds.
     started: u64,
     published: watch::Sender<Published>,
     events: EventFeed,
@@ -441,11 +441,12 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-/// Returns the instant at which the timestamp `stamp` of an installed snapshot counts as applied.
+/// Keeps this node's view of the cluster's clock from going back when it installs a snapshot with the timestamp
+/// `stamp`.
 ///
-/// This node computes the cluster's time as the last timestamp plus the time since it was applied. So far that was
-/// `before` plus the time since `at`. If `stamp` is earlier than that sum, the result is backdated by the difference,
-/// so that the cluster's time does not go back.
+/// That clock is the last timestamp plus the time since the instant at which it was applied. `before` and `at` are the
+/// old timestamp and instant, and this returns the new instant. It is normally now. But if the clock already shows 105
+/// s and `stamp` is 100 s, it is 5 s ago.
 fn carried_over(before: Duration, at: Instant, stamp: Duration) -> Instant {
     let now = Instant::now();
     now - (before + (now - at)).saturating_sub(stamp)

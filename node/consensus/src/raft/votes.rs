@@ -26,8 +26,8 @@ use tokio::time::Instant;
 use super::types::{Entry, LogId, RaftId, Types, Vote};
 use crate::storage::log::LogStore;
 
-/// The number of terms in a row without a leader that a voter allows before it starts to pause between campaigns. A
-/// normal election may need more than one: a single candidate with an outdated log already uses up two terms.
+/// After this many terms in a row have elected no leader, a voter starts to pause between its campaigns. The number is
+/// above one because a healthy election may need several terms, for example if the first candidate's log is outdated.
 const FREE_TERMS: u32 = 3;
 /// A voter's pause between campaigns doubles with each further term that elects no leader, but at most this many times.
 const MOST_DOUBLINGS: u32 = 4;

@@ -168,8 +168,9 @@ pub enum Request {
     /// A leader announces that its cluster exists, and lists the Raft members. This keeps a node that has lost its data
     /// from creating a second cluster, and gives it the current voters.
     ClusterExists(Members),
-    /// Asks whether the receiver's Raft id is in a committed membership. If not, any log that it has comes from an
-    /// unfinished attempt to add it.
+    /// Asks whether the receiver has been a member of a cluster, which means that its Raft id is in a committed
+    /// membership. The leader asks this before it adds a node that already has log entries. If the answer is no, those
+    /// entries only come from an unfinished attempt to add the node.
     HaveYouTakenPart,
 }
 

@@ -71,8 +71,8 @@ struct DeliveryFeed {
     sent_rules: Option<(SessionId, u32)>,
     /// The most bytes of messages that the node can hold while its workers have not finished them.
     window: u64,
-    /// An upper bound of the bytes of unfinished messages that the node holds. An exact count is costly, so it is made
-    /// only when this bound reaches `window`.
+    /// An upper bound of the bytes of unfinished messages that the node holds. Counting them exactly is costly, so the
+    /// leader does that only when this bound reaches `window`, the most that the node can hold.
     unsettled: u64,
 }
 
@@ -130,7 +130,8 @@ impl DeliveryFeed {
 }
 
 /// Whether both the cluster and the node of this session are new enough for workers to store state and send follow-up
-/// messages. Only then may the node be sent [`LeaderWord::Rules`], which an older node could not decode.
+/// messages. Only then does the leader send the node [`LeaderWord::Rules`], the version of the state machine's rules in
+/// use. An older node could not decode that message.
 fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
     cluster.head.rules >= KEYS.since
         && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)

@@ -57,8 +57,9 @@ pub async fn of(
     ))
 }
 
-/// The time within which a live node is expected to have renewed its lease. It spans about four renewal requests,
-/// because each answer may have to wait for two rounds of Raft heartbeats.
+/// If a lease was not renewed for this long, its holder is not treated as a live second process. The time is 40 % of a
+/// lease, in which a live node sends about four renewal requests. It is that long because each renewal may have to wait
+/// for two rounds of Raft heartbeats.
 fn alive_within(lease: Duration) -> Duration {
     lease * 2 / 5
 }

@@ -20,9 +20,11 @@ use crate::control::{Control, Proof};
 /// The capacity of the lease task's queues. A lease renewal that finds its queue full is dropped, and the node soon
 /// sends another.
 const MESSAGES_WAITING: usize = 4_096;
-/// From this many nodes on, the leader starts extra rounds of Raft heartbeats to answer lease renewals sooner. An
-/// answer that leaves within 25 ms can carry QUIC's acknowledgement of the request, which would otherwise need its own
-/// packet. With many nodes, that saves more packets than the rounds cost.
+/// From this many nodes on, the leader starts extra rounds of Raft heartbeats, so that it can confirm its leadership
+/// and answer lease renewals sooner.
+///
+/// This saves packets. QUIC acknowledges a request in a separate packet unless an answer leaves within 25 ms. With many
+/// nodes, those acknowledgements would outnumber the extra heartbeats.
 const MANY_NODES: usize = 200;
 /// The shortest time between two of the extra rounds of Raft heartbeats with which the leader of a large cluster
 /// confirms its leadership for lease renewals.
@@ -141,8 +143,8 @@ impl LeaseTask {
         let mut is_proving = false;
         let mut is_alone = leadership.borrow().without_since.is_some();
         let mut prove_at = Instant::now();
-        // The time of the next search for expired leases. No lease ends earlier. Searching all leases after each
-        // renewal would cost time that grows with the square of the number of nodes.
+        // When to scan all leases for expired ones next. It is never later than the earliest expiry. Scanning after
+        // each renewal instead would cost time that grows with the square of the number of nodes.
         let mut search_at = Instant::now();
         loop {
             let now = Instant::now();
@@ -152,8 +154,9 @@ impl LeaseTask {
                 leases.reconcile(now, self.sessions());
             }
             if search_at <= now {
-                // Extend all leases while this leader has no majority, because it may be the one that is cut off. If it
-                // proposed to end sessions now, that would be committed just when the nodes become reachable again.
+                // Extend all leases while this leader has no majority, because the leader may be cut off while the
+                // nodes are fine. Otherwise it would propose to end their sessions. Those proposals would be committed
+                // when the network heals, and would end the sessions of nodes that have just become reachable.
                 if leadership.borrow().without_since.is_some() {
                     leases.renew_all(now);
                 }

@@ -102,9 +102,11 @@ impl Leases {
         self.states.remove(key);
     }
 
-    /// Whether the leader may renew a session's lease. It may not if the session is unknown or ending. Nor may it if
-    /// `answered_age` shows that the node has received no answer for a whole lease, because a link that works in only
-    /// one direction must end the session too.
+    /// Whether the leader may renew a session's lease. It may not if the session is unknown or ending.
+    ///
+    /// Nor may it if `answered_age` exceeds a lease. That is the age of the last renewal whose answer has reached the
+    /// node. Without this check, a node whose requests arrive but whose answers are lost would keep its session
+    /// forever, although its own lease has run out.
     pub fn may_answer(&self, key: &Key, answered_age: Duration) -> bool {
         matches!(self.states.get(key), Some(LeaseState::Until(_))) && answered_age <= self.lease
     }

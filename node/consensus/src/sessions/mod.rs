@@ -3,11 +3,11 @@
 //! stops them.
 //!
 //! ```text
-//!   runner ◄─ streams ─► [serve] ──► proposer         grants, observations
+//!   runner ◄─ streams ─► [serve] ──► proposer         new sessions, reports of nodes
 //!                          │ ▲
-//!                    beats ▼ │ answers, after a proof of leadership
+//!                    beats ▼ │ answers, once a majority confirms the leader
 //!                      [lease task] ──► proposer      the end of silent sessions
-//!   guard of a dead node ── obituary ──┘
+//!   guard reports its node has died ───┘
 //! ```
 //!
 //! Every voter accepts the streams of runners, so a runner need not search for the leader. Only a leader answers. This

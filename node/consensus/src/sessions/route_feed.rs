@@ -12,8 +12,8 @@ use pando_protocol::service::RoutingTable;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The time that the leader allows for sending one item of the routing table, such as a worker or a node, to one node.
-/// It paces the updates to about 20 MB/s.
+/// The estimated time for sending one item of the routing table, such as a worker or a node, to one node. The leader
+/// multiplies it by the numbers of items and nodes, and spreads an update over that time. That gives about 20 MB/s.
 const PER_ITEM: Duration = Duration::from_micros(1);
 /// If sending the routing table to all nodes takes less time than this, the updates are sent at once instead of being
 /// spread out.

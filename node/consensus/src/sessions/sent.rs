@@ -19,8 +19,8 @@ pub struct SentAssignments {
     pub under: (SessionId, u64),
     /// Whether the runner understands [`LeaderWord::Changes`].
     takes_changes: bool,
-    /// The session's `revision`, which counts the changes to its assigned children, and the log index, both as of the
-    /// last message to the node.
+    /// Two values as of the last message to the node: the session's `revision` and the log index. The revision rises
+    /// whenever the node's assigned children change, so an equal revision means that there is nothing to send.
     last: Option<(u64, u64)>,
     /// The members of all trees as of the last call of [`Self::next`], for finding the ones that have changed since.
     /// The comparison is quick, because versions of this persistent map share their unchanged parts.
@@ -74,9 +74,10 @@ impl SentAssignments {
         })
     }
 
-    /// Returns the paths to check for changes that this node must learn about. These are the tree members that differ
-    /// from `before`. If that list would be longer than the list of this node's own children, it returns those children
-    /// instead.
+    /// Returns the paths of the children whose assignment to this node may have changed since the last message.
+    ///
+    /// These are normally the members of all trees that differ from `before`, the earlier map of members. If there are
+    /// too many of those, it is cheaper to check all children that this node runs or should run, so it returns these.
     fn candidates(&self, before: Option<&OrdMap<Path, Arc<Member>>>, session: &Session) -> BTreeSet<Path> {
         let here = self.runs.len() + session.assigned.len();
         if let Some(before) = before {

@@ -184,13 +184,13 @@ struct SessionStream {
     rules: Option<u32>,
     /// The resource limits that the node can enforce on its children.
     enforces: Option<Arc<Enforcement>>,
-    /// The session, the period of leadership and the cluster's version of the rules as of the last check in
-    /// `record_version`. That check runs again only if one of the three changes.
+    /// The session, the period of leadership and the cluster's version of the rules for which `record_version` last
+    /// ran. That method stores the node's version in the log, and needs to run again only if one of the three changes.
     recorded: Option<(SessionId, u64, u32)>,
     /// The node's request for a session, while it waits for a majority to confirm that this voter still leads.
     pending_grant: Option<PendingGrant>,
-    /// Identifies the node's newest request for a session by the period of leadership and the request's nonce. The node
-    /// repeats the request, and the instant is the arrival of its first copy.
+    /// When the node's newest request for a session first arrived. The node repeats the request until it is answered,
+    /// so the pair identifies its copies by this leader's period of leadership and the request's nonce.
     first_asked: Option<((u64, u64), Instant)>,
     /// The node's messages that were proposed to Raft, each with the receiver of its outcome. The outcomes are read
     /// oldest first.
@@ -201,8 +201,9 @@ struct SessionStream {
     /// The range of the node's numbered reports that were already proposed to Raft. If the node repeats one of them,
     /// the copy is ignored. The range is cleared if one of the proposals fails.
     submitted: Option<SubmittedObservations>,
-    /// A counter that rises whenever `submitted` begins a new range of reports. Each proposal remembers its value, so
-    /// that the late failure of an old proposal does not clear a newer range.
+    /// Numbers the ranges of proposed reports that `submitted` has held, and rises when a new range begins. If the
+    /// proposal of a report fails, `submitted` is cleared so that the node's copies are proposed again. That happens
+    /// only if the report belongs to the current range, which this number shows.
     sequence: u64,
 }
 
@@ -240,8 +241,8 @@ enum ProposedMessage {
     Observation {
         session: SessionId,
         number: u64,
-        /// The value of `SessionStream::sequence` when this report was proposed. It identifies the range of reports
-        /// that must be proposed again if this one fails.
+        /// Identifies the range of consecutive reports in which this one was proposed (see `SessionStream::sequence`).
+        /// Reports apply only in order, so if this one fails, the later ones of that range must be proposed again.
         sequence: u64,
         /// A harmless report to propose under the same number if the state machine rejects this one. Reports apply
         /// strictly in order, so a gap would block all later ones.
@@ -264,9 +265,9 @@ impl SessionStream {
                 }
                 is_proven = next_proof(&mut self.pending_grant) => [self.grant(is_proven).await, None],
                 changed = leadership.changed() => if changed.is_ok() { [self.next_desired_state(), None] } else { return },
-                // This branch comes before the one for state changes, which could starve it in a busy cluster. So that
-                // messages cannot starve that branch in turn, each message also sends any update of the children to
-                // run.
+                // Read the node's messages before checking for state changes, which never stop in a busy cluster and
+                // would starve them. A flood of messages could now starve the state changes instead. So after each
+                // message, also send the node any change to the children that it should run.
                 message = messages.recv(), if self.under_way.len() < UNDER_WAY && self.held.is_none() => match message {
                     Some(message) => [self.handle_message(message).await, self.next_desired_state()],
                     None => return,
@@ -360,8 +361,10 @@ impl SessionStream {
             return; // The runner asks again with each beat.
         }
         let epoch = self.control.leadership.borrow().epoch;
-        // Note when this request, identified by its nonce, first arrived. Only lease renewals after that time show that
-        // a second process runs under this name. Earlier ones may be the requester's own, for a session granted late.
+        // Note when the first copy of this request arrived. Its copies share a nonce.
+        //
+        // If an older session of this node is renewed after that time, a second process must be running under the same
+        // name. An earlier renewal proves nothing, because the requesting process may have sent it itself.
         if self.first_asked.is_none_or(|(first, _)| first != (epoch, request.nonce)) {
             self.first_asked = Some(((epoch, request.nonce), Instant::now()));
         }
@@ -415,8 +418,10 @@ impl SessionStream {
     }
 
     /// Handles the failed proposal of a node's report. Reports apply only in order, so the ones after it fail too. This
-    /// forgets that they were proposed, so that the node's next copies are accepted. A failure from an older `sequence`
-    /// is ignored.
+    /// forgets which reports were proposed, so that they are proposed again when the node repeats them.
+    ///
+    /// `sequence` identifies the range of reports that the failed one was in. If a newer range has begun since, nothing
+    /// changes.
     fn failed(&mut self, sequence: u64) {
         if sequence == self.sequence {
             self.submitted = None;
@@ -482,8 +487,8 @@ impl SessionStream {
             (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
                 [Some(LeaderWord::Over { session }), None]
             }
-            // An earlier report of the node is missing. The node will repeat its reports in order, so accept their
-            // copies again.
+            // The state machine has refused this report because an earlier one of the node is missing. Forget which
+            // reports were proposed, so that they are not skipped as duplicates when the node repeats them in order.
             (ProposedMessage::Observation { sequence, .. }, Err(Rejection::OutOfOrder { .. })) => {
                 self.failed(sequence);
                 [None, None]
@@ -565,9 +570,11 @@ impl SessionStream {
     }
 }
 
-/// Returns a harmless substitute for a node's report that the state machine has rejected, so that later reports can be
-/// applied. An exit becomes `NeverStarted`, which still ends the incarnation if it was asked to stop. Other reports
-/// about a process refer to incarnation 0, which does not exist, so they change nothing.
+/// Returns a harmless substitute for a node's report that the state machine has rejected. Reports apply strictly in
+/// order, so without a substitute all later ones would be blocked.
+///
+/// The report of an exit becomes `NeverStarted`, so that a process that was asked to stop still counts as ended. Other
+/// reports about a process become `NeverStarted` for incarnation 0, which does not exist, so they change nothing.
 fn in_place_of(observation: &Observation) -> Observation {
     match observation {
         Observation::Exited { path, incarnation, .. } | Observation::NeverStarted { path, incarnation } => {
@@ -600,8 +607,8 @@ async fn next_outcome(
     }
 }
 
-/// Waits until there is room for the batch of workers' results in `held` among the uncommitted bytes, and returns that
-/// reservation. It never returns if no batch is waiting.
+/// Waits until the batch of workers' results in `held` may be proposed, and returns its semaphore permit. The batch has
+/// to wait while too many bytes of earlier results are uncommitted. This never returns if `held` is `None`.
 async fn next_permit(held: &mut Option<WaitingForPermit>) -> Option<OwnedSemaphorePermit> {
     match held {
         Some(held) => (&mut held.permit).await,

@@ -6,9 +6,9 @@
 //!   payload        = version | kind | body                            the codec's version byte, then the variant
 //! ```
 //!
-//! Each log record begins with a tag that gives its type. Log ids and votes begin with marker bytes that differ from
-//! each other and from all tags. If a tag is damaged, the reader thus finds the wrong marker after it, and stops before
-//! it trusts any length in the record.
+//! Each log record begins with a tag that gives its type. A damaged tag could make the reader parse the record as
+//! another type, and trust a wrong length in it. To prevent that, log ids and votes begin with marker bytes that differ
+//! from each other and from all tags. The reader then finds an unexpected marker after the tag, and stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,8 +69,8 @@ pub struct StoredMembers {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum StoredPayload {
     Blank,
-    /// A batch of commands. `encode_payload` never builds this variant, because a [`Sealed`] batch already holds the
-    /// bytes that encoding it would produce.
+    /// A batch of commands. `encode_payload` never builds this variant. It gets batches as [`Sealed`] values, which are
+    /// already encoded in this form, and copies their bytes.
     Batch(Batch),
     Members(StoredMembers),
 }

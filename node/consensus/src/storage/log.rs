@@ -201,9 +201,11 @@ impl LogStore {
         vote.is_none() && last.is_none()
     }
 
-    /// Checks at startup that the log fits the snapshot that ends at the index `snapshot`. It fails if the snapshot
-    /// does not cover all purged entries. It also fails if there is a snapshot but the log was never written. The saved
-    /// vote was then lost with the log, so the voter might vote twice in a term.
+    /// Checks at startup that the log continues the snapshot whose last index is `snapshot`. It fails in two cases.
+    ///
+    /// First, the log may have purged entries that the snapshot does not contain. Second, there may be a snapshot but a
+    /// log that was never written. The real log is then lost, and with it the saved vote, so this voter might vote
+    /// twice in a term.
     pub fn ensure_follows(&self, snapshot: Option<u64>) -> Result<(), StorageError> {
         let purged = self.state().positions.purged.map(|id| id.index);
         let what = if snapshot.is_some() && self.is_pristine() {
@@ -225,9 +227,10 @@ impl LogStore {
         self.shared.thread.files().ensure_known_rules(after, known)
     }
 
-    /// Checks the log ids that a leader has `named` in a request. It fails if one has a later term than this voter's
-    /// committed entry at the same index, which means that the cluster has lost committed entries. Openraft assumes
-    /// that this cannot happen, and would continue on top of a different history.
+    /// Checks that a leader's request does not contradict this voter's committed entries. `named` holds the log ids in
+    /// the request. The check fails if one of them replaces a committed entry with one of a later term, which means
+    /// that the cluster has lost committed entries. Openraft assumes that this cannot happen, and would continue on top
+    /// of a different history.
     ///
     /// After such a failure, [`Self::extent`] fails too, which stops the node.
     pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
@@ -273,8 +276,9 @@ impl LogStore {
         StorageError::io("read the log in", self.shared.folder.as_ref())(error)
     }
 
-    /// Queues a change for the thread that writes the log to disk. Taking `state` ensures that its lock is held, so the
-    /// changes reach the disk in the order in which they were made in memory.
+    /// Queues a change for the thread that writes the log to disk. The parameter `state` can only be borrowed from the
+    /// locked mutex, so changes are queued under that lock. They thus reach the disk in the order in which they were
+    /// made in memory.
     fn write(
         &self,
         state: &mut StateInMemory,
@@ -304,8 +308,8 @@ impl LogStore {
         older.await
     }
 
-    /// Works like [`Self::read`], and stops after about [`READ_LIMIT`] bytes. Returns no entries at all if the entry
-    /// `from` has been purged.
+    /// Reads the entries from `from` up to but not including `to`, and stops after about [`READ_LIMIT`] bytes. Returns
+    /// no entries at all if the entry `from` has been purged.
     async fn read_from(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, to, READ_LIMIT).await?;
         Ok(if entries.first().is_some_and(|first| first.log_id.index == from) { entries } else { Vec::new() })

@@ -49,8 +49,8 @@ pub enum Step {
     Drop {
         /// The Raft id of the learner.
         id: RaftId,
-        /// Whether the learner answers but lags behind the log. If it was just demoted, it may not know yet that it no
-        /// longer votes. Its removal is then delayed briefly, so that it still receives that entry.
+        /// Whether the learner is reachable but lacks the newest log entries. If so, its removal is delayed briefly. It
+        /// may be a voter that was just demoted, and should first receive the entry that says it no longer votes.
         hears: bool,
     },
     /// The change is not possible now. The text says why, and what to do.
@@ -317,7 +317,8 @@ mod tests {
         let mut seven: Vec<_> = (1..=7).map(|id| member(&format!("n{id}"), id, MemberRole::Voter)).collect();
         seven.push(member("n8", 8, MemberRole::Learner));
         refused(&promote("n8"), seven, "7 voters already");
-        // Only two of four voters would answer, so the promotion could not even be committed.
+        // The voters are n1 to n3, and n2 and n3 are down. Promoting the learner n4 must be refused: only n1 and n4
+        // would answer, which is no majority of four voters.
         let mut cut = with(learner());
         cut[1] = silent("n2", 2, MemberRole::Voter);
         cut[2] = silent("n3", 3, MemberRole::Voter);
@@ -360,19 +361,21 @@ mod tests {
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "foreign data");
         let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
         assert_eq!(replacement(&n3, &empty, true, &now), [learn]);
-        // The node is now a learner under its new id 30. It has received entries and so reports that it is initialised,
-        // but that must not block its promotion.
+        // The voter n3 has lost its data, and was added again as a learner with the new Raft id 30. It has received
+        // entries since, so it no longer reports an empty log. It must still be promoted once it has caught up.
         now.members.push(MemberRow { lag: Some(CAUGHT_UP + 1), ..member("n3", 30, MemberRole::Learner) });
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "it has not caught up");
         now.members[3].lag = Some(3);
         let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [vote]);
-        // The node loses its data a second time before it is promoted.
+        // n3 loses its data a second time before it is promoted. Its learner with Raft id 30 must be removed, and one
+        // with the newest id 31 added.
         assert_eq!(
             replacement(&n3, &actual(31, false), true, &now),
             [VoterReplacement::Drop(30), VoterReplacement::Learn { id: 31, address: "n3:1".into() }]
         );
-        // If the node's old Raft id 3 remains as a learner after id 30 has become the voter, id 3 is removed.
+        // n3 is now a member twice: as a voter with its new Raft id 30, and as a learner with the id 3 that it had
+        // before it lost its data. The learner must be removed.
         now.members[2].role = MemberRole::Learner;
         now.members[3].role = MemberRole::Voter;
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [VoterReplacement::Drop(3)]);

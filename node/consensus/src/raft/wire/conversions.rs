@@ -59,8 +59,9 @@ pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Ve
     let payload = match payload {
         EntryPayload::Normal(sealed) => {
             let mut frame = codec::frame_behind(&log_id, sealed.behind_the_id())?;
-            // Copy the batch's codec version byte into the frame. That byte says whether extra fields follow the value,
-            // and the batch's extra fields are now at the end of the frame.
+            // A body begins with a codec version byte, which says whether optional fields of newer releases are
+            // appended at its end. This frame now ends with the batch's bytes, including any such fields, so give it
+            // the batch's version byte.
             frame[codec::LENGTH_BYTES] = sealed.bytes()[0];
             return Ok(frame);
         }
@@ -114,8 +115,9 @@ impl From<VoteRequest<Types>> for Ballot {
         Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer_from.is_some() }
     }
 }
-/// Converts a vote request as for an ordinary election. The `transfer` flag is dropped, because openraft needs the vote
-/// of the leader that began the transfer, and the wire type does not carry that.
+/// Converts a received vote request into openraft's type, and treats it as part of an ordinary election. The `transfer`
+/// flag is dropped. To mark a transfer of leadership, openraft needs the old leader's vote, which a `Ballot` does not
+/// carry.
 impl From<Ballot> for VoteRequest<Types> {
     fn from(Ballot { vote, last, transfer: _ }: Ballot) -> Self {
         Self::new(vote.into(), last.map(Into::into))
@@ -319,8 +321,8 @@ mod tests {
         let entry = types::Entry { log_id: log_id(5), payload: EntryPayload::Normal(batch) };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
         assert_eq!(entry_in(&body).unwrap(), entry);
-        // Encode the index 5 in a needlessly long form. It is the fourth byte, after the version, term and node. The
-        // marker 251 announces a number of two bytes.
+        // Build a copy of the entry in which the log index 5 takes three bytes instead of one. The index is the fourth
+        // byte, after the version, term and node. In the codec, the byte 251 means that a two-byte number follows.
         let longer = [&body[..3], &[251, 5, 0], &body[4..]].concat();
         assert!(codec::decode::<Entry, FRAME_LIMIT>(&longer).is_ok(), "the codec takes it");
         assert!(entry_in(&longer).unwrap_err().to_string().contains("takes more bytes than it needs"));
