@@ -29,8 +29,9 @@ impl SurvivingState {
         let end = log.extent().await?.last.map_or(0, |last| last + 1);
         let mut last = applied;
         let mut written = cluster.events.values().last().map_or(0, |event| event.wall);
-        // Start at the last applied entry, unless it is purged. That entry is not applied again. It only tells when the
-        // log was last written, in case no later entry follows.
+        // Read the log from the last applied entry on, or from the oldest entry if that one is purged. The applied
+        // entry is not applied again. It is read for its timestamp, because the warning for the operator says when the
+        // log was last written, and there may be no later entry.
         let mut next =
             applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
         while next < end {

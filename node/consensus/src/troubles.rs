@@ -26,8 +26,8 @@ use tokio::time::Instant;
 pub use self::clocks::WallClock;
 pub use self::ports::FailingNodes;
 
-/// How long the troubles that another node has reported stay listed. While they last, that node repeats its report at a
-/// third of this interval.
+/// How long this node keeps listing the troubles, such as a slow disk, that another node has reported. The other node
+/// repeats its report three times within this time, for as long as it has troubles.
 const REPORT_LIFETIME: Duration = Duration::from_secs(6);
 
 /// A kind of trouble.
@@ -45,7 +45,7 @@ pub enum TroubleKind {
     TcpBlocked,
     /// A node reaches a voter only through another voter.
     BrokenLink,
-    /// A node has reached its limit of connections to services.
+    /// A node forwards as many connections to services as it may, so new clients have to wait.
     ServiceFull,
     /// The certificate of a node expires soon, or has expired.
     CertificateExpires,
@@ -100,7 +100,7 @@ impl TroubleKind {
 /// The troubles that this node has found, and those that other nodes have reported to it. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Troubles {
-    /// The wall clock, compared with the clocks of the voters.
+    /// This node's wall clock, which shows the time of the majority of the voters if the local time is wrong.
     pub clock: WallClock,
     /// The voters that this node reaches only through another voter.
     pub detours: Detours,

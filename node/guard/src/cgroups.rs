@@ -86,8 +86,8 @@ fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
     fs::create_dir_all(&leaf)?;
     for tries_left in (0..MOVE_TRIES).rev() {
         for pid in members(top) {
-            // Ignore a failed move, because the process may have ended. If a living process stays behind, enabling the
-            // controllers below fails.
+            // Move the process into the leaf cgroup. Ignore an error, because the process may have ended. If a living
+            // process stays in `top`, the next step, which enables the controllers, fails and reveals that.
             _ = write(&leaf.join("cgroup.procs"), pid.as_raw_nonzero());
         }
         match pass_controllers_down(top) {

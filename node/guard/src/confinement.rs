@@ -23,12 +23,14 @@ use super::messages::{Confinement, StartOrder};
 use super::sys::accounts;
 use super::{ownership, variable_file};
 
-/// A [`Confinement`] whose lookups and file reads are done. The new process applies it with a few system calls.
+/// The user, cgroup and limits for a new process ([`Confinement`]), after all lookups and file reads are done. The new
+/// process applies them with a few system calls.
 #[derive(Debug, Default)]
 pub struct PreparedConfinement {
     cgroup: Option<File>,
     account: Option<RunAccount>,
-    /// The child's own folder and its path, if the child has another user.
+    /// An open descriptor of the child's folder, and the path of that folder. It is set only if the spec names a user
+    /// or group for the child.
     own_folder: Option<(OwnedFd, PathBuf)>,
     umask: Option<u16>,
     open_files: Option<u32>,
@@ -86,8 +88,9 @@ impl PreparedConfinement {
         if let Some((folder, _)) = &self.own_folder {
             rustix::process::fchdir(folder)?;
         }
-        // Use raw system calls. This process still shares its memory with the reaper, and the C library's wrappers
-        // would act on the reaper's list of threads in that memory.
+        // Change the user with raw system calls. The C library's `setuid` and related functions apply the change to
+        // every thread that the library knows. This process still shares its memory with the reaper, so they would act
+        // on the reaper's threads.
         if let Some(RunAccount { uid, gid, groups }) = &self.account {
             set_thread_groups(groups)?;
             set_thread_res_gid(*gid, *gid, *gid)?;

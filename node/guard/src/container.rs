@@ -46,7 +46,8 @@ const CANNOT_START: i32 = 125;
 /// The first byte that this process writes to the reaper's pipe if the container cannot start. The error message
 /// follows.
 pub(crate) const FAILURE_TAG: u8 = u8::MAX;
-/// The prefix of the names of all variables that are meant for the container.
+/// The prefix that is added to the names of a container's environment variables until they are passed into the
+/// container. It keeps a variable such as `LD_PRELOAD` from taking effect outside.
 const INSIDE: &str = "INSIDE_";
 
 /// The settings that an image has for its process.
@@ -118,8 +119,9 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     std::process::exit(CANNOT_START)
 }
 
-/// Adds a prefix to the names of a container's variables, so that a variable such as `LD_PRELOAD` has no effect outside
-/// the container. `PANDO_MARK` also stays under its own name, because leftover processes are found by it.
+/// Adds a prefix to the names of a container's variables, so that a variable such as `LD_PRELOAD` has no effect on the
+/// programs that start the container. `PANDO_MARK` is also kept without the prefix, because Pando searches for that
+/// variable to find and kill leftover processes.
 pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mark = environment.iter().find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes())).cloned();
     environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
@@ -174,12 +176,14 @@ fn mount_root(folder: &Path, image: &Path) -> io::Result<()> {
         fs::create_dir(name)?;
     }
     fs::set_permissions("changes", fs::Permissions::from_mode(0o755))?;
-    // The link gives the image a relative name, which needs no escaping in the mount options.
+    // Link to the image, so that the overlay's mount options can call it just `image`. Its real path might contain
+    // commas or colons, which would need escaping there.
     symlink(image, "image")?;
     sys::unshare_mounts()?;
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     let overlay = |options| mount("overlay", "root", "overlay", MountFlags::empty(), Some(options));
-    // Without `volatile`, which Linux knows since 5.10, the end of a container waits until the whole disk is synced.
+    // Mount with `volatile`, because the unmount at the container's end would otherwise wait until the whole disk is
+    // synced. The option needs Linux 5.10, so try again without it if the mount fails.
     overlay(c"lowerdir=image,upperdir=changes,workdir=scratch,volatile")
         .or_else(|_| overlay(c"lowerdir=image,upperdir=changes,workdir=scratch"))?;
     Ok(mount("tmpfs", "bundle", "tmpfs", MountFlags::empty(), Some(c"mode=700"))?)

@@ -90,7 +90,8 @@ impl Driver {
     pub fn new(node: OwnedFd) -> io::Result<Self> {
         let null: OwnedFd = OpenOptions::new().read(true).write(true).open("/dev/null")?.into();
         rustix::stdio::dup2_stdin(&null)?;
-        // A terminal or a service manager may signal all processes. Only the node reacts, and the guard ends after it.
+        // Ignore the signals that a terminal or a service manager may send to all of Pando's processes. The node
+        // handles them by shutting down, and the guard must stay alive until that is done.
         sys::ignore_signals(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE]);
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let _ = rustix::thread::set_name(super::PROCESS_NAME);
@@ -259,8 +260,9 @@ impl Driver {
         *rounds = rounds.saturating_add(1);
         let spared: BTreeSet<i32> = self.unreaped.keys().copied().collect();
         self.abandoned.retain(|cgroup| !cgroup.try_remove());
-        // Kill all children except the reapers. A killed process stays in the list of children until it is reaped, and
-        // by then the guard has inherited its subprocesses. So if no such child is found, no orphan is left.
+        // Kill the orphans of dead reapers, which are all child processes of the guard except the living reapers. A
+        // killed orphan stays listed as a child until it is reaped, and by then the guard has inherited its
+        // subprocesses. So once no such child is listed, all orphans and their descendants are gone.
         if !tree::kill_children(&spared) && self.abandoned.is_empty() {
             self.orphans = None;
             self.step(GuardInput::OrphansGone);
@@ -304,7 +306,8 @@ impl Driver {
 
     fn fork(&mut self, order: &StartOrder) {
         let output = self.outputs.remove(&order.run).unwrap_or_default();
-        // A run that restarts may still have an old reaper, which has sent its final report and is about to exit.
+        // Forget the previous reaper with this run id, if any. A child that restarts while its node is cut off keeps
+        // its run id, and its old reaper may have reported the end but not exited yet.
         if let Some(former) = self.reapers.remove(&order.run) {
             if !former.reaped {
                 self.unreaped.remove(&former.pid.as_raw_nonzero().get());
@@ -317,7 +320,7 @@ impl Driver {
         if let Some(cgroup) = &order.confinement.cgroup
             && order.outlives == Outlives::AndRestarts
         {
-            // The restarted run uses the same cgroup name, so the old cgroup must go first.
+            // A run that restarts under the same id gets the same cgroup name, so remove its old cgroup first.
             self.abandoned.retain(|abandoned| abandoned != cgroup);
             cgroup.try_remove();
         }
@@ -333,8 +336,8 @@ impl Driver {
 
     fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<ReaperHandle> {
         let (ours, theirs) = socket::pair()?;
-        // Every reaper must inherit the lock of the data folder, which the node sends with the configuration. A later
-        // node process takes a free lock as proof that no reaper is left.
+        // Refuse to fork a reaper until the node has sent the lock of the data folder. Every reaper must inherit that
+        // lock, because the next node process takes a free lock as proof that no reaper is left.
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
         epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
@@ -420,7 +423,8 @@ impl Driver {
                     return Err(format!("the cluster refused the obituary of {} under {session}", configuration.node));
                 }
                 Ok(_) => {}
-                // Give up here, because the reports for the remaining sessions would fail in the same way.
+                // No voter has accepted the report that the node died under this session. Skip its older sessions,
+                // because their reports would fail in the same way.
                 Err(why) => {
                     return Err(format!(
                         "the death of {} under {session} could not be reported ({why}); the cluster waits for its \

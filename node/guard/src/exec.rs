@@ -129,8 +129,8 @@ impl PreparedProgram {
         if let Err(error) = isolate(setup) {
             return (ExecStep::Isolation, error);
         }
-        // Set close-on-exec before the resource limits apply. On older kernels this call needs a free descriptor, and
-        // the limit `open_files` may leave none.
+        // Mark the inherited descriptors as close-on-exec before the child's resource limits apply. On older kernels
+        // that requires opening a folder in `/proc`, which could fail under a low `open_files` limit.
         sys::close_descriptors_on_exec();
         if let Err(error) = self.confinement.apply_limits() {
             return (ExecStep::Limits, error);
@@ -144,8 +144,9 @@ impl PreparedProgram {
         }
         self.confinement.apply_umask();
         sys::reset_signals();
-        // For a container, keep the failure pipe open through this exec, because the reaper takes its closing as a
-        // successful start. The exec only starts `pando-node container`, which may still fail before it executes runc.
+        // Keep the pipe that reports start errors to the reaper open across this exec, if the child is a container.
+        // Normally the exec closes the pipe, which tells the reaper that the start has succeeded. But here the exec
+        // only starts the helper `pando-node container`, which may still fail before it executes runc.
         if self.is_container
             && let Err(error) = sys::pass_through_exec(setup.failure)
         {
@@ -276,9 +277,10 @@ fn die_with(parent: Pid) -> io::Result<()> {
 /// Makes this process die with its parent, and resets the settings that it must not inherit from the guard.
 fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
     die_with(setup.parent)?;
-    // Give the run its own process group, to which the reaper sends signals. It gets no Unix session of its own, and
-    // stays in that of the guard, which has no terminal. Linux may share the processor equally between sessions, so
-    // many children with their own sessions could starve the node.
+    // Give the run its own process group, to which the reaper sends signals.
+    //
+    // Do not call `setsid`. Linux may share the processor equally between Unix sessions, so many children with a
+    // session each could starve the node. The run stays in the guard's session, which has no terminal.
     rustix::process::setpgid(None, None)?;
     // Errors of the next three calls are ignored, because a container may forbid them.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);

@@ -18,8 +18,9 @@ use rustix::process::{Pid, WaitStatus};
 use crate::sys::{self, Fork, Strings};
 use crate::{LONGEST_OBITUARY, PROCESS_NAME, procfs, tree, write_stderr};
 
-/// How long the launcher waits for the guard to kill the children of a dead node. Ending them before the lease runs out
-/// does not depend on this time, because the reapers kill them at once even if the guard hangs.
+/// How long the launcher, the node's parent process, waits for the guard to kill the children of a dead node. If the
+/// guard hangs for all this time, the children still die promptly, because each reaper also notices the node's death
+/// and kills its child.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 /// The exit code of the launcher if a signal ended the node.
 const KILLED: u8 = 70;

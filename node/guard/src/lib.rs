@@ -77,9 +77,9 @@ pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 /// Runs `pando-node guard`, which the node starts with a socket as standard input. Call this before any thread, runtime
 /// or logger exists. The process exits with 0, or with 70 if it could not report the death of the node.
 pub fn main(report: &mut SendObituary<'_>) -> ! {
-    // A new Unix session keeps signals from the node's terminal away from the guard and the children. Linux may also
-    // give it a share of the processor that is separate from the node's. The call fails only if a user started the
-    // guard by hand.
+    // Start a new Unix session, so that signals from the node's terminal reach neither the guard nor the children.
+    // Linux may also give the new session its own share of the processor. Ignore an error, which occurs only if a user
+    // has started the guard by hand.
     _ = rustix::process::setsid();
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
         format!("{error}; this command is internal: the node starts its guard with a socket as standard input")

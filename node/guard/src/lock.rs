@@ -62,8 +62,9 @@ impl GuardLock {
         Self::lock(file, data, wait)
     }
 
-    /// Works like [`Self::acquire`], but writes nothing if the lock file exists. It therefore works on a frozen file
-    /// system.
+    /// Locks a data folder, and blocks for at most `wait` if another process holds the lock. Unlike [`Self::acquire`],
+    /// this opens an existing lock file read-only, so it also works while the file system is frozen and blocks all
+    /// writes.
     pub fn acquire_existing(data: &Path, wait: Duration) -> Result<Self, LockError> {
         match File::open(data.join(LOCK_FILE)).map(|file| Self::lock(file, data, wait)) {
             // Fall back to opening the file for writing. It may be missing, or be on NFS, which locks only files that

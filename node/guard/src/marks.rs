@@ -46,7 +46,7 @@ pub(crate) fn limit_of(mark: &[u8]) -> u64 {
 
 /// Tags this process and its future descendants by setting `RLIMIT_LOCKS` to `limit`, a value of [`limit_of`].
 pub(super) fn mark_this_process(limit: u64) {
-    // This fails only if an administrator has set a hard limit. The process can then still be found by its variable
-    // `PANDO_MARK`.
+    // Ignore an error, which occurs only if an administrator has set a hard limit for `RLIMIT_LOCKS`. A search for
+    // leftover processes then still finds this one by its environment variable `PANDO_MARK`.
     let _ = rustix::process::setrlimit(Resource::Locks, Rlimit { current: Some(limit), maximum: None });
 }

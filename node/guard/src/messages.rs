@@ -101,18 +101,19 @@ pub enum ToGuard {
         /// The time from now until SIGKILL.
         time: Duration,
     },
-    /// Tells the guard the length of a lease and the time between two renewals. The guard needs both to compute when a
-    /// [`StopLimit`] expires, so it refuses runs with such a limit until it has received this message.
+    /// Tells the guard the length of a lease and the time between two renewals. The guard needs them for runs with a
+    /// [`StopLimit`], which may continue for a set time after the last renewal. It refuses such runs until it has
+    /// received this message.
     Pace {
         /// The length of a lease.
         lease: Duration,
         /// The time between two renewals.
         beat: Duration,
     },
-    /// Replaces the [`StopLimit`] of a run, which is the time that it may continue without a lease renewal. The new
-    /// limit counts from the last renewal of `session`. The Raft log must already assign the run to that session.
+    /// Changes how long a run may continue without a lease renewal (its [`StopLimit`]). The new time counts from the
+    /// last renewal of `session`. The Raft log must already assign the run to that session.
     ///
-    /// This has no effect if the session is over, or if the old limit has already expired.
+    /// This has no effect if the session is over, or if the run's old time has already run out.
     Limit {
         /// The run.
         run: RunId,
@@ -130,8 +131,8 @@ pub enum Outlives {
     Never,
     /// The run continues until it is stopped, or until the node ends.
     Always,
-    /// The run continues as with [`Self::Always`]. It may also start without a valid session, because its spec
-    /// (`on_disconnect = "continue"`) allows two copies of the child to run at once.
+    /// The run continues after its session has ended, until it is stopped or the node ends. It may also start without a
+    /// valid session, because its spec (`on_disconnect = "continue"`) allows two copies of the child at once.
     AndRestarts,
     /// The run continues until its lease has not been renewed for the time given here (`stop_after`).
     Until(StopLimit),
@@ -296,8 +297,8 @@ pub enum FromGuard {
         /// The number of the ping.
         number: u64,
     },
-    /// The lease was not renewed within the run's [`StopLimit`], so the guard stops the run. A later renewal does not
-    /// cancel the stop.
+    /// The guard is stopping a run, because the node's lease has not been renewed for the run's `stop_after` time
+    /// ([`StopLimit`]). A later renewal does not cancel the stop.
     Overdue {
         /// The run.
         run: RunId,
@@ -337,7 +338,9 @@ impl RunEnding {
         }
     }
 
-    /// Whether a SIGTERM to all processes of the node would explain this ending. Shells report SIGTERM as code 143.
+    /// Whether the run may have ended because a service manager, such as systemd, sent SIGTERM to all processes of the
+    /// node. That is so if the reaper received SIGTERM, or if the main process died of it, which a shell reports as
+    /// exit code 143.
     pub fn may_be_service_stop(&self) -> bool {
         self.service_stops || matches!(self.how, EndedHow::Signal(Signal::TERM) | EndedHow::Code(143))
     }

@@ -13,9 +13,11 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, chownat, fchmod, fchown, 
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
-/// Creates and opens the folder `own` below `work`. All users get the permission to traverse the folders above it.
+/// Creates and opens a child's folder, at the path `own` below `work`. All users get the permission to traverse the
+/// folders above it.
 ///
-/// This writes nothing if the folders are already set up, so that health checks also work on a frozen file system.
+/// This writes nothing if the folders are already set up. Health check commands call it at each start, and must not
+/// hang if the file system is frozen and blocks all writes.
 pub fn open_own_folder(work: &Path, own: &str) -> io::Result<OwnedFd> {
     if !work.is_dir() {
         fs::create_dir_all(work)?;
@@ -69,8 +71,8 @@ fn closed_bits(mode: u32) -> u32 {
     if mode & 0o044 == 0o040 { 0o007 } else { 0o077 }
 }
 
-/// Denies other users access to all entries of the data folder except `work`, and then lets them traverse the data
-/// folder.
+/// Prepares the node's data folder for children that run as other users. Those users may then pass through it to reach
+/// `work`, which holds the children's folders, but cannot access anything else in it.
 pub fn hide_all_but(work: &Path) -> io::Result<()> {
     let Some(data) = work.parent() else { return Ok(()) };
     let mode = fs::metadata(data)?.mode();

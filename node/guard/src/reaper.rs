@@ -83,8 +83,9 @@ fn reap(setup: &ReaperSetup<'_>) {
     // Close the standard error that was inherited from the node. A program that reads the node's output must see
     // end-of-file when the node is gone.
     let _ = rustix::stdio::dup2_stderr(setup.null);
-    // Close the inherited standard output. It is the pipe by whose closing the sentinel, a cleanup process, learns that
-    // the guard has died. If this reaper kept a copy and hung on a disk, the pipe would stay open.
+    // Close the standard output that was inherited from the guard. It is a pipe to a cleanup process (the sentinel),
+    // which takes the closing of the pipe as the sign that the guard has died. If this reaper kept a copy and then hung
+    // on a disk, the pipe would stay open and the cleanup would not start.
     let _ = rustix::stdio::dup2_stdout(setup.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
     let Confinement { cgroup, limits, .. } = setup.order.confinement.as_ref();
@@ -187,8 +188,9 @@ impl<'a> Reaper<'a> {
         let main_ended = self.status.is_some();
         let killed = self.killed;
         if any_left && !killed && self.begin_grace() {
-            // Set a time for SIGKILL even if the grace period is unlimited. A shell's background job ignores SIGINT and
-            // SIGQUIT, so it could otherwise delay the stop forever.
+            // The main process has ended. If the stop has an unlimited grace period, give the remaining processes a
+            // deadline for SIGKILL anyway. A shell's background job ignores SIGINT and SIGQUIT, so it could otherwise
+            // delay the stop forever.
             if self.stop_signal.is_some() {
                 self.kill_at.get_or_insert(Instant::now() + LONGEST_AFTER_MAIN);
             }
@@ -227,17 +229,20 @@ impl<'a> Reaper<'a> {
         any_left
     }
 
-    /// Decides whether the processes that outlive the main process get a grace period. They do during a stop. They also
-    /// do if the main process died of SIGTERM or of an operator's signal, or if the node's service is being stopped. In
-    /// those cases this notifies the node, which then orders a stop.
+    /// Decides whether the processes that outlive the main process get a grace period before SIGKILL.
+    ///
+    /// They get one if the run is being stopped. They also get one if the main process died of SIGTERM or of a signal
+    /// from an operator, or if a service manager is stopping the whole node. In those cases no stop was ordered yet, so
+    /// this reports the end of the main process to the node, which then orders one.
     fn begin_grace(&self) -> bool {
         if self.stop_signal.is_some() {
             return true;
         }
         let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
         match self.operator_signal.filter(died_of) {
-            // An operator's signal has killed the main process. That may be a shell whose subprocess was the real
-            // target, so forward the signal. SIGTERM is not forwarded, because the stop signal follows anyway.
+            // A signal from an operator has killed the main process. That may have been just a shell around the real
+            // program, so send the signal to the remaining processes too. SIGTERM is left out, because the node will
+            // now stop the run, which sends them the stop signal anyway.
             Some(signal) if signal != Signal::TERM => self.send_signal(signal),
             _ if died_of(&Signal::TERM) || self.service_stops() => {}
             _ => return false,
@@ -314,8 +319,9 @@ impl<'a> Reaper<'a> {
             ToReaper::Kill => self.killed = true,
             ToReaper::Extend(time) => self.kill_at = self.kill_at.map(|at| at.max(Instant::now() + time)),
             ToReaper::Stop { signal, grace } => {
-                // Once the main process has ended, an unlimited grace period becomes `LONGEST_AFTER_MAIN`. A grace
-                // period that overflows the clock sets no time for SIGKILL.
+                // Compute when to send SIGKILL. `None` means an unlimited grace period, but if the main process has
+                // already ended, the remaining processes get only `LONGEST_AFTER_MAIN`. A period so long that it
+                // overflows the clock counts as unlimited.
                 let grace = grace.or(self.status.map(|_| LONGEST_AFTER_MAIN));
                 let kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
                 self.kill_at = self.kill_at.into_iter().chain(kill_at).min();
@@ -352,8 +358,9 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// The process groups to signal: that of the main process, or those of the remaining children if it has ended. Each
-    /// group contains a child that is not reaped yet, so no unrelated group can have taken its id.
+    /// The process groups that get a signal for this run. While the main process lives, that is its own group.
+    /// Afterwards it is the groups of the processes that the reaper has inherited. Each of these groups has a member
+    /// that this reaper has not reaped yet, so its id cannot have been reused by an unrelated group.
     fn groups(&self) -> HashSet<Pid> {
         if self.status.is_none() {
             return HashSet::from([self.main]);

@@ -31,15 +31,15 @@ use super::messages::{
 /// alive beyond its lease.
 pub const REAPER_KILL_TIMEOUT: Duration = Duration::from_millis(40);
 
-/// The most ended sessions that the guard remembers for its report of the node's death. It remembers a session if runs
-/// outlived it, because the cluster may still assign those runs to that session.
+/// The most ended sessions that the guard remembers. Some runs may outlive their session, and the cluster may still
+/// list them under it. So if the node dies, the guard reports the death for these old sessions too.
 ///
-/// Forgetting the oldest is safe. Each new session tells the cluster which runs it takes over, so an old session
-/// matters only if all those messages were lost. Even then, the next node process proves that the session is over.
+/// Beyond this number, the oldest session is forgotten. That is safe, because at worst the cluster learns of the end of
+/// that session's runs only when the node starts again.
 const SESSIONS_NAMED: usize = 16;
 
-/// The shortest [`StopLimit`], as a multiple of the time between two lease renewals. With a shorter limit, a run would
-/// be stopped although its lease is renewed regularly.
+/// The lower bound for a run's `stop_after` time, in lease renewal intervals. The guard stops such a run if no renewal
+/// comes for that time, so a shorter time could run out between two regular renewals.
 const SHORTEST_LIMIT: u32 = 2;
 
 /// An event that the guard reacts to.
@@ -83,8 +83,9 @@ pub enum GuardAction {
 /// The state of the guard.
 #[derive(Debug, Default)]
 pub struct GuardRules {
-    /// The newest session that the node has renewed, and whether to report it to the cluster if the node dies. The flag
-    /// becomes false if the node ends that session itself.
+    /// The newest session whose lease the node has renewed, and a flag. If the flag is true and the node dies, the
+    /// guard reports to the cluster that this session is dead. The flag becomes false if the node ends the session
+    /// itself.
     newest: Option<(SessionId, bool)>,
     /// The sessions that are valid or still have runs.
     sessions: BTreeMap<SessionId, GuardedSession>,
@@ -95,10 +96,11 @@ pub struct GuardRules {
     lost: BTreeSet<RunId>,
     /// The number of runs that survive a disconnect.
     surviving_runs: usize,
-    /// The sessions that ended while runs that survive a disconnect existed. The cluster may still assign such a run to
-    /// any of these sessions, so the report of the node's death names them too.
+    /// The ended sessions that some run may have outlived, as its `on_disconnect` setting allows. The cluster may still
+    /// list the run under such a session. So if the node dies, the guard reports the death for these sessions too.
     sessions_with_survivors: BTreeSet<SessionId>,
-    /// The length of a lease, and the shortest allowed [`StopLimit`].
+    /// The length of a lease, and the shortest `stop_after` time that a run may have. `None` until the node has sent
+    /// its lease timing.
     lease_and_min_limit: Option<(Duration, Duration)>,
     end: Option<GuardEnd>,
     actions: Vec<GuardAction>,
@@ -108,20 +110,21 @@ pub struct GuardRules {
 struct GuardedSession {
     kill_at: BootTime,
     over: bool,
-    /// Whether the node has been sent [`FromGuard::Gone`]. Even then the session stays in `sessions` while the
-    /// `stop_after` time of any run counts from its last renewal.
+    /// Whether the node was told that this session is over and its runs are gone ([`FromGuard::Gone`]). Runs with
+    /// `stop_after` may outlive the session. The guard keeps this record while they do, because their deadlines count
+    /// from the session's last lease renewal.
     is_gone: bool,
     /// The runs that are killed when the session is over.
     runs: BTreeSet<RunId>,
-    /// The runs whose `stop_after` time counts from the last renewal of this session, each with that time, shortest
-    /// first.
+    /// The runs of this session that may continue for a limited time after its last lease renewal (`stop_after`). Each
+    /// is stored with that time, so the run that must stop first comes first.
     limited: BTreeSet<(Duration, RunId)>,
 }
 
 #[derive(Debug)]
 struct GuardedRun {
-    /// The session under which the run started. If the run has `stop_after`, that time counts from the last renewal of
-    /// this session, and a later session replaces this one when it takes the run over.
+    /// The session under which the run started. A run with `stop_after` must stop that long after this session's last
+    /// lease renewal. If a newer session takes such a run over, this field changes to the newer one.
     session: SessionId,
     survives_disconnect: bool,
     /// How long the run may continue without a lease renewal (`stop_after`), and how it is stopped then. This becomes
@@ -132,8 +135,9 @@ struct GuardedRun {
     started: bool,
     /// Whether the reaper has been ordered to stop the run.
     is_stopping: bool,
-    /// The end of the grace period of a stop that arrived before the program was executed. The guard keeps this timer,
-    /// because the reaper reads no orders until the exec, and the exec may hang.
+    /// When to kill a run that was ordered to stop before its program was executed. Normally the reaper times the grace
+    /// period of a stop. But it reads no orders until the exec is done, and the exec may hang, so the guard keeps the
+    /// time in this case.
     kill_at: Option<BootTime>,
     /// The time of SIGKILL for a run whose `stop_after` time has expired. No order postpones it, because the cluster
     /// assumes that the run is dead after this time, and may start a replacement.
@@ -354,8 +358,8 @@ impl GuardRules {
 
     fn started(&mut self, run: RunId, pid: u32) {
         self.change(run, |known| (known.started, known.kill_at) = (true, None));
-        // This state machine does not know the reaper's process id. The guard's main loop replaces the 0 before
-        // sending.
+        // Tell the node that the run has started. `reaper: 0` is a placeholder for the reaper's process id, which this
+        // state machine does not know. The guard's main loop fills it in before sending.
         self.notify_node(FromGuard::Started { run, pid, reaper: 0 });
     }
 
@@ -405,8 +409,9 @@ impl GuardRules {
 
     /// Kills the runs of a session that is over, except for those that survive a disconnect.
     fn kill_session_runs(&mut self, now: BootTime, session: SessionId) {
-        // If any run survives a disconnect, remember this session for the report of the node's death. Even a run of an
-        // earlier session counts, because this session may have taken it over.
+        // If any run outlives this session, the cluster may go on listing it under this session. So remember the
+        // session, to report it as dead if the node dies. Runs that started under an earlier session count too, because
+        // this session may have taken them over.
         if self.surviving_runs > 0 {
             self.sessions_with_survivors.insert(session);
             if self.sessions_with_survivors.len() > SESSIONS_NAMED {
@@ -438,8 +443,8 @@ impl GuardRules {
     }
 
     fn end_all(&mut self, now: BootTime, end: GuardEnd) {
-        // Keep the first reason for ending. The socket also closes after a clean shutdown, and that must not be
-        // reported as the death of the node.
+        // Record why the guard ends, unless a reason is already set. The node's socket also closes after a clean
+        // shutdown, and that must not turn the shutdown into a reported death of the node.
         self.end.get_or_insert(end);
         for session in self.sessions.values_mut() {
             session.over = true;
@@ -522,7 +527,9 @@ impl GuardRules {
         let named = self.sessions_with_survivors.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
         self.end = Some(GuardEnd::Done);
-        // Report the newest session first, because the cluster most likely assigns the runs to that one.
+        // If the node died, its death is reported once for each session under which the cluster may still list runs.
+        // There can be several, because a run may outlive its session. Put the newest first, since it most likely has
+        // the runs.
         self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
     }
 

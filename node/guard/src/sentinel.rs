@@ -24,19 +24,22 @@ use tokio_util::sync::CancellationToken;
 use super::marks::MARK_FILE;
 use super::{GuardLock, LockError, mark, sweep, write_stderr};
 
-/// The shell script of the sentinel. The paths come from the environment, so that a search for Pando's name in command
-/// lines does not find the shell.
+/// The script of the sentinel, a shell that kills leftover processes if the guard dies. The paths come from environment
+/// variables, so the shell's command line does not contain Pando's name, and `pkill -f pando` spares it.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM; read -r line || exec "$PROGRAM" sweep "$DATA""#;
-/// The variable that tells the sentinel's `pando-node sweep` the mark, which is the id that the processes to kill
-/// carry. If it is set, that command does not take the data folder's lock, because it has inherited the lock as its
-/// standard output.
+/// The environment variable through which the cleanup shell (the sentinel) passes the data folder's random id to
+/// `pando-node sweep`. That command kills all processes that are tagged with the id.
+///
+/// If the variable is set, the command does not lock the data folder, because it has inherited the held lock from the
+/// shell.
 const SENTINEL_MARK: &str = "SENTINEL_MARK";
 /// How long `pando-node sweep` waits for the lock of the data folder if a user has started it by hand. A dying process
 /// may hold the lock for a moment.
 const LOCK_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before a killed sentinel is replaced.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
-/// How long the node waits for the sentinel process to exit, after the guard has ended or after a SIGKILL.
+/// How long the node waits for its cleanup shell (the sentinel) to exit, after the guard has ended or after the node
+/// has sent SIGKILL to the shell.
 const EXIT_LIMIT: Duration = Duration::from_secs(1);
 
 /// The node's handle to its sentinel, a shell that kills leftover processes if the guard dies. The sentinel keeps
@@ -95,7 +98,8 @@ async fn keep_running(mut shell: Command, kill: CancellationToken) -> io::Result
     Ok(())
 }
 
-/// Tells the sentinel that no process of a child is left, so that it exits without a cleanup.
+/// Tells the cleanup shell (the sentinel) that no process of a child is left, so that it exits without searching for
+/// any.
 pub(super) fn dismiss(pipe: impl AsFd) {
     // This fails only if the sentinel is gone already.
     let _ = rustix::io::write(pipe, b"\n");

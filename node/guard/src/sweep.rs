@@ -46,8 +46,8 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     // moment.
     let mut empty_searches = 0;
     while empty_searches < 2 {
-        // Also take all processes in the cgroups of the runs. A process can remove the mark by which `search` finds it
-        // from its environment and its resource limits, but it stays in its cgroup.
+        // Also kill all processes in the cgroups of the runs. `search` recognizes a process by a tag in its environment
+        // or its resource limits. A process can remove that tag, but it stays in its cgroup.
         let inside = cgroup.iter().flat_map(RunCgroup::processes).filter_map(|pid| Stat::of(pid).ok().flatten());
         found.extend(inside.map(|process| (process.pid, process.started)));
         let left = search(mark, &found).map_err(SweepError::Proc)?;

@@ -21,7 +21,8 @@ const PASSED_DESCRIPTOR: RawFd = 3;
 
 /// Lets a descriptor survive the next exec. Call this only directly before that exec.
 pub(crate) fn pass_through_exec(descriptor: &OwnedFd) -> io::Result<()> {
-    // SAFETY: `dup2` may close another descriptor with this number, but the exec that follows would close it anyway.
+    // SAFETY: if `PASSED_DESCRIPTOR` is already in use, `dup2` closes that descriptor. Its owner never uses it again,
+    // because an exec follows, which would close it anyway.
     let is_done = unsafe {
         libc::dup2(descriptor.as_raw_fd(), PASSED_DESCRIPTOR) >= 0
             && libc::fcntl(PASSED_DESCRIPTOR, libc::F_SETFD, 0) == 0
@@ -32,7 +33,8 @@ pub(crate) fn pass_through_exec(descriptor: &OwnedFd) -> io::Result<()> {
 /// Takes the descriptor that [`pass_through_exec`] has passed, and lets the next exec close it. Call this once, before
 /// any file is opened.
 pub(crate) fn take_passed_descriptor() -> Option<OwnedFd> {
-    // SAFETY: the first call fails unless the descriptor is open, and nothing else in this process owns it yet.
+    // SAFETY: `from_raw_fd` runs only if `fcntl` has succeeded, which proves that the descriptor is open. Nothing else
+    // in this process owns it yet.
     unsafe {
         (libc::fcntl(PASSED_DESCRIPTOR, libc::F_SETFD, libc::FD_CLOEXEC) == 0)
             .then(|| OwnedFd::from_raw_fd(PASSED_DESCRIPTOR))
@@ -73,7 +75,8 @@ const EXEC_STACK: usize = 256 * 1024;
 /// fork, which would take about as long as the exec itself.
 pub fn fork_for_exec<F: Fn()>(exec_or_exit: &F) -> io::Result<Pid> {
     extern "C" fn begin<F: Fn()>(exec_or_exit: *mut libc::c_void) -> libc::c_int {
-        // SAFETY: this is the reference that the parent passed, and the parent is suspended in the frame that owns it.
+        // SAFETY: the pointer is the `&F` that `fork_for_exec` passed to `clone`. The closure is still alive, because
+        // the parent process is suspended inside that call.
         unsafe { (*exec_or_exit.cast::<F>())() };
         exit_now(127)
     }

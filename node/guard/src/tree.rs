@@ -59,7 +59,8 @@ pub fn kill_children(spared: &BTreeSet<i32>) -> bool {
     let ChildList { mut pids, is_complete } = children();
     pids.retain(|pid| !spared.contains(&pid.as_raw_nonzero().get()));
     for pid in &pids {
-        // This fails for a process of another user, which then still counts as alive.
+        // Ignore an error. A process of another user cannot be killed, but it stays in `pids`, so this function still
+        // returns true.
         let _ = sys::signal_process(*pid, libc::SIGKILL);
     }
     !pids.is_empty() || !is_complete

@@ -55,8 +55,9 @@ pub use self::traffic::ConnectionTraffic;
 use crate::files::NodeFiles;
 use crate::{ChildEvent, ChildOrder, Processes};
 
-/// The capacity of the channel that carries events about children to the `session` module. If it is full, further
-/// events wait in the `RunTable`. That backlog stays small, because each run has only a few events.
+/// The capacity of the channel that carries events about children, such as starts and exits, to the `session` module.
+/// If it is full, further events wait in an unbounded queue at the sender. That queue stays small, because each run has
+/// only a few events.
 const WAITING_EVENTS: usize = 256;
 
 /// The time that a shutdown may take beyond the grace period of the runs, before the node kills its guard. It allows
@@ -193,7 +194,8 @@ impl ChildProcesses {
     pub async fn shutdown(&self, grace: Duration) {
         let (reply, mut done) = oneshot::channel();
         self.order(ChildOrder::Shutdown { grace, reply });
-        // Only a timeout matters here. `done` fails if the guard was lost, but all children are gone in that case too.
+        // Wait for the shutdown, and kill the guard if it takes too long. An error from `done` needs no handling: it
+        // means that the guard has died, and then all children were killed already.
         if tokio::time::timeout(grace + SHUTDOWN_MARGIN, &mut done).await.is_err() {
             tracing::error!("the guard does not exit: killing it and all children on this node");
             self.order(ChildOrder::KillGuard);
@@ -213,7 +215,8 @@ impl Processes for ChildProcesses {
 
     fn order(&self, order: ChildOrder) {
         let queue = if matches!(order, ChildOrder::Renew(..)) { &self.renewals } else { &self.orders };
-        // This fails only if the guard is lost, and then no child is left.
+        // Ignore a failed send. It means that the guard has died and all children were killed, so the order has nothing
+        // to act on.
         _ = queue.send(order);
     }
 }

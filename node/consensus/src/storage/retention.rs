@@ -112,8 +112,9 @@ pub fn step(reading: &DiskReading, limits: &Limits) -> RetentionPlan {
 }
 
 fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
-    // Several voters take turns with their snapshots, and one that waits may let its log grow to twice the threshold.
-    // Cap the threshold at half of `snapshot_after_at_most`, so that the log still stays within that size.
+    // `most` caps the log growth at which a snapshot becomes due. With several voters, a due snapshot waits for this
+    // voter's time slot, and the log may meanwhile grow to twice that amount. So halve the cap, to keep the growth
+    // within `snapshot_after_at_most`.
     let most = if reading.voters.0 > 1 { limits.snapshot_after_at_most / 2 } else { limits.snapshot_after_at_most };
     let due = reading.snapshot_bytes.clamp(limits.snapshot_after_at_least.min(most), most);
     let grown = bytes_after(&reading.log, reading.snapshot);
@@ -185,7 +186,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Runs until Raft has ended. It fails if [`LogStore::extent`] does.
+    /// Checks the size of the log regularly, and requests snapshots and purges, until Raft has ended. Fails if the
+    /// state of the log files cannot be read.
     pub async fn run(self, raft: Raft<Types, impl RaftStateMachine<Types>>) -> Result<(), StorageError> {
         loop {
             tokio::time::sleep(self.limits.interval).await;
@@ -204,8 +206,9 @@ impl Retention {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent().await?;
         let current = self.snapshots.current();
-        // The log was read before the snapshot. In the other order, a new snapshot and a purge between the two reads
-        // could make this assertion fail, although nothing is wrong.
+        // Check that the snapshot covers all purged entries. This relies on `log` being read before `current`. In the
+        // other order, a new snapshot and a purge between the two reads could make the assertion fail, although nothing
+        // is wrong.
         debug_assert!(
             log.purged <= current.as_ref().and_then(|snapshot| snapshot.header().applied).map(|id| id.index),
             "a purge must never pass the stored snapshot"

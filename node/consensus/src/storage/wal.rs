@@ -17,9 +17,10 @@ use raft_log::codeq::{Decode, Encode};
 
 use super::format::{StoredLogId, StoredVote};
 
-// The first byte of each kind of stored value. With these markers, a record whose type is damaged fails as invalid
-// data, and is not mistaken for a torn write. They differ from each other, and from the bytes 0 and 1, which raft-log
-// uses for its version and for optional values.
+// Marker bytes. Each kind of value in a log record begins with its own marker. If damage changes a record's type, the
+// reader finds an unexpected marker and reports invalid data. Otherwise it might read past the end of the file, and
+// mistake the damage for a torn write. No marker is 0 or 1, because raft-log uses those bytes for its version and for
+// optional values.
 const LOG_ID_MARK: u8 = 0xA5;
 const VOTE_MARK: u8 = 0xC3;
 const USER_DATA_MARK: u8 = 0x96;

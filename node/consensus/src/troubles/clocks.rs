@@ -25,8 +25,8 @@ const TOLERANCE: u64 = 2_000;
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// A node reads its own clock this often.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The interval at which a voter asks the other voters for their time. An agent uses it too, unless its clock agrees
-/// with a majority of the voters.
+/// The interval at which a voter asks the other voters for their time. An agent asks this often too, as long as its
+/// clock is not known to agree with a majority of the voters.
 const VOTERS_ASK_EVERY: Duration = Duration::from_secs(5);
 /// The interval at which an agent asks the voters for their time, if its clock agrees with a majority of them. It is
 /// long because there may be many agents, and the cluster bases no decision on their clocks.
@@ -45,8 +45,9 @@ struct Comparison {
     voters: usize,
     /// Whether this node is a voter.
     is_voter: bool,
-    /// The leadership epoch in which this node last asked the other voters for their time, or `None` if it did not lead
-    /// then. The epoch counts how often this process has become the leader.
+    /// Records whether this node has asked the other voters for their time since it became the leader. It holds the
+    /// number of the leadership (1 for the first of this process, and so on) during which the node last asked, or
+    /// `None` if it did not lead then.
     asked_in: Option<u64>,
 }
 
@@ -153,8 +154,9 @@ pub async fn compare(
     }
 }
 
-/// Asks the other voters for their time. If a voter does not answer, its last reading is kept. So even with one of
-/// three voters down, that reading breaks the tie if the other two clocks disagree.
+/// Asks the other voters for their time, and stores the answers in `clock`. If a voter does not answer, its last answer
+/// is kept and advanced by the elapsed time. So if one of three voters is down and the other two clocks disagree, the
+/// old answer still shows which of them is right.
 async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory: &Directory) {
     let voters = directory.voters();
     {
@@ -173,8 +175,8 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
 }
 
 async fn hand_over(control: &Control, witness: NodeName) {
-    // Prefer `witness`, a voter whose clock agrees with the majority. It may have died since it answered, so fall back
-    // to any voter.
+    // This leader's clock is wrong, so transfer the leadership. Prefer `witness`, a voter whose clock agrees with the
+    // majority. If that fails, for example because `witness` has died, take any voter.
     let moved = match control.transfer(Some(witness)).await {
         Err(_) if control.leads() => control.transfer(None).await,
         moved => moved,

@@ -19,14 +19,15 @@ use crate::control::Control;
 
 /// The pause between two tries of a failing node.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// The leader tests the TCP ports of the next few nodes this often.
+/// The interval at which the leader tests whether the TCP ports of other nodes are blocked. It tests only a few nodes
+/// each time, and goes through all of them in rotation.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 const SURVEYED_AT_ONCE: usize = 8;
 /// A port counts as blocked after this many failures in a row. A single failure may come from a lost packet or a
 /// starting node.
 const FAILURES: u32 = 3;
-/// The shortest time for which a node counts as failing, even if a test connection to it succeeds. Such a success
-/// proves little, because the kernel accepts connections even if the node hangs.
+/// After a connection to a node has failed, other nodes are preferred for at least this long, even if a test connection
+/// to it succeeds. Such a success proves little, because the kernel accepts connections even if the node hangs.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The nodes to which a TCP connection has failed. Clones share them.
@@ -63,8 +64,10 @@ impl FailingNodes {
     }
 }
 
-/// Regularly connects to the TCP ports of other nodes, and reports those that are blocked. `is_used` says whether a
-/// service runs on a node. This never returns.
+/// Regularly connects to the TCP ports of other nodes, and records the blocked ones in `troubles`. This never returns.
+///
+/// The leader tests all nodes in rotation. Any node also retests the nodes to which a connection has failed, as long as
+/// `is_used` says that they run a service.
 pub async fn check(
     own: NodeName,
     control: Option<Control>,

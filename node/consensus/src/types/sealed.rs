@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 /// The byte that marks a payload as a batch. It is the index of the variant [`SealedPayload::Batch`].
 const MARK: u8 = 1;
 
-/// Serializes a borrowed batch as the payload of a log entry. Its variants match the first ones of
-/// [`super::wire::Payload`] and of the stored payload, so the same bytes serve for the network and the log.
+/// Serializes a borrowed batch as the payload of a log entry. `Batch` has the same variant index here as in the payload
+/// enums of the network ([`super::wire::Payload`]) and of the log files. So the encoded bytes are valid in both places.
 #[derive(Serialize)]
 enum Writing<'a> {
     #[allow(dead_code)] // This variant only gives `Batch` the index 1.
@@ -58,7 +58,8 @@ impl Sealed {
     /// Encodes a batch so that voters can read it if they know only version `rules` of the state machine. Optional
     /// fields of later versions are left out.
     ///
-    /// This fails like [`Self::new`], and with [`CodecError::TooNew`] if a command requires a newer version.
+    /// This fails if the batch exceeds [`ENTRY_LIMIT`] bytes, and with [`CodecError::TooNew`] if a command requires a
+    /// newer version.
     pub fn under(rules: u32, batch: &Batch) -> Result<Self, CodecError> {
         let mut bytes = Vec::with_capacity(256);
         codec::encode_under::<ENTRY_LIMIT>(rules, &mut bytes, &Writing::Batch(batch))?;

@@ -24,13 +24,14 @@ impl RunCgroup {
         if let Some(bytes) = limits.memory {
             self.set("memory.max", bytes)?;
             self.set("memory.oom.group", 1)?;
-            // The file is missing if the kernel does not account for swap.
+            // Forbid swapping. Ignore an error, because this file is missing if the kernel does not account for swap.
             _ = self.set("memory.swap.max", 0);
         }
         if let Some(millicores) = limits.millicores {
             let quota = u64::from(millicores) * PERIOD_MICROS / 1_000;
             self.set("cpu.max", format!("{quota} {PERIOD_MICROS}"))?;
-            // Since Linux 5.14 a run can save up unused time, so that a short peak is not throttled.
+            // Let the run save up unused CPU time, so that a short peak is not throttled. Ignore an error, because this
+            // setting needs Linux 5.14.
             _ = self.set("cpu.max.burst", quota);
         }
         if let Some(processes) = limits.processes {
@@ -64,7 +65,8 @@ impl RunCgroup {
         memory.map(ReachedLimit::Memory).or(processes.map(ReachedLimit::Processes))
     }
 
-    /// The memory in bytes, without inactive page cache, and the CPU time.
+    /// The memory that the processes of this cgroup use, in bytes and without inactive page cache, and the CPU time
+    /// that they have used so far.
     pub fn usage(&self) -> Option<(u64, Duration)> {
         let current: u64 = fs::read_to_string(self.0.join("memory.current")).ok()?.trim().parse().ok()?;
         let memory = current.saturating_sub(self.counter("memory.stat", "inactive_file")?);
@@ -81,8 +83,9 @@ impl RunCgroup {
         if self.set("cgroup.kill", 1).is_ok() {
             return;
         }
-        // Linux before 5.14 has no `cgroup.kill`. Open a pidfd for each process and then list the processes again, so
-        // that the signal cannot hit a process that reuses an id.
+        // Linux before 5.14 has no `cgroup.kill`, so kill the processes one by one. A listed process may end, and an
+        // unrelated one may reuse its id. So open a pidfd for each id first, and signal only those that are still in
+        // the cgroup afterwards.
         let pin = |pid| Some((pid, pidfd_open(pid, PidfdFlags::empty()).ok()?));
         let pinned: Vec<_> = self.processes().into_iter().filter_map(pin).collect();
         let inside = self.processes();

@@ -75,7 +75,7 @@ pub(super) fn container(
         ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620"),
         ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
         ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
-        // Runtimes such as the JVM size their heap by the limits that they find here.
+        // Show the container its cgroup, because runtimes such as the JVM size their heap by its memory limit.
         ("/sys/fs/cgroup", "cgroup", "nosuid,noexec,nodev,ro"),
     ];
     let special = special.map(|(to, kind, options)| {
@@ -114,7 +114,8 @@ pub(super) fn container(
     }))
 }
 
-/// Describes a bind mount. A read-only mount leaves out the mounts below it, because those would stay writable.
+/// Describes a bind mount. A read-only one is not recursive: it leaves out file systems that are mounted below `from`,
+/// because the read-only flag would not apply to them.
 fn bind(from: &Path, to: &Path, read_only: bool) -> Value {
     let options = if read_only { ["bind", "ro"] } else { ["rbind", "rw"] };
     json!({ "destination": to, "type": "bind", "source": from, "options": options })

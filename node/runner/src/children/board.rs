@@ -45,8 +45,8 @@ pub(super) struct ShownRun {
 }
 
 impl RunBoard {
-    /// The status of the runs at and below a path, or of all runs. `with_usage` adds their resource usage. Without it,
-    /// a run is listed only if it has a `$NOTIFY_SOCKET`, because there is nothing else to show.
+    /// The status of the runs at and below a path, or of all runs. `with_usage` adds their resource usage. If it is
+    /// false, only runs with a `$NOTIFY_SOCKET` are listed, because the rest of the status is what a run reports there.
     pub async fn read(&self, below: Option<Path>, with_usage: bool) -> Vec<RunFigures> {
         let runs = self.runs().clone();
         if runs.is_empty() {

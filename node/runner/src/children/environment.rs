@@ -87,8 +87,9 @@ impl BaseEnvironment {
             // An image has its own values for these variables.
             PASSED_ON.iter().for_each(|name| _ = variables.remove(OsStr::new(name)));
         }
-        // Drop inherited values that the reaper will supply, because it does not overwrite a variable. It sets the
-        // variables that come from files, and `HOME` if the child runs as another user.
+        // Remove the values inherited from the node for the variables that the reaper sets later. Those are the
+        // variables that come from files, and `HOME` if the child runs as another user. The reaper never overwrites a
+        // variable, so an inherited value would otherwise win.
         for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
             variables.remove(OsStr::new(name));
         }

@@ -52,7 +52,8 @@ fn kill_adopted(reapers: &[u32]) {
 
 fn wait_for_adopted(reapers: &[u32]) {
     for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
-        // This fails if the reaper ended before the guard, because it then never became a child of this process.
+        // Reap a reaper that this process inherited when the guard died. Ignore an error, which means that the reaper
+        // ended before the guard and so was never inherited.
         let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
     }
 }

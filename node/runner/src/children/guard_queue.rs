@@ -16,8 +16,9 @@ use pando_protocol::ids::SessionId;
 
 /// The most start orders that the guard may have received but not answered. Further starts wait in this queue.
 ///
-/// The number is high enough to keep two cores busy, and low enough that a ping does not wait long behind the starts.
-/// Even if each takes 20 ms, the guard answers within a third of the time that the shortest lease allows.
+/// The number is high enough to keep two cores busy. It must also be low, because the node pings the guard to check
+/// that it works, and a ping waits behind these starts. Even if each start takes 20 ms, the ping is answered within a
+/// third of the time that the shortest lease allows for it.
 const STARTS_AT_ONCE: usize = 16;
 
 /// The messages that wait to be sent to the guard.
@@ -33,8 +34,8 @@ pub struct GuardQueue {
 /// queue grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Replaced {
-    /// A lease renewal of this session. It takes the queue position of the older renewal, because the messages behind
-    /// that one may need the session to be valid.
+    /// A lease renewal of this session. It replaces a queued older renewal in place, and does not go to the end of the
+    /// queue. Otherwise the messages behind the older one could reach the guard before their session is renewed.
     Renewal(SessionId),
     /// A ping. The older ping is removed and the new one goes to the end of the queue, because its answer must prove
     /// that the guard has handled all earlier messages.

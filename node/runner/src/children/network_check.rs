@@ -54,8 +54,8 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
     Err(format!("got HTTP {status} from {address}{}{body}", if body.is_empty() { "" } else { ": " }))
 }
 
-/// Opens the connection for a health check. It treats a port of the child like a connection through the child's service
-/// address does: it falls back from 127.0.0.1 to ::1, and sends a PROXY header if the child expects one.
+/// Opens the connection for a health check. For one of the child's own ports, it connects in the same way as forwarded
+/// client traffic. It tries ::1 if 127.0.0.1 fails, and sends a PROXY protocol header if the child expects one.
 async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStream> {
     let mut stream = match host == "127.0.0.1" && ports.has(port) {
         true => connect_to_loopback(port).await?,
@@ -63,8 +63,8 @@ async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStrea
     };
     if let Some(version) = ports.proxy_protocol(port) {
         let ends = ClientAddresses { source: stream.local_addr()?, destination: stream.peer_addr()? };
-        // Send the PROXY header only to this machine. A port with the same number on another machine does not expect
-        // it.
+        // Send the PROXY header only if the check connects to this machine. `ports` matches just the port number, and
+        // on another machine that number belongs to some other server, which does not expect the header.
         if ends.source.ip() == ends.destination.ip() || ends.destination.ip().is_loopback() {
             stream.write_all(&ends.header(version)).await?;
         }

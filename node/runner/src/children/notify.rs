@@ -43,7 +43,7 @@ pub struct Notices {
     pub is_triggered: bool,
     /// The time of the last `WATCHDOG=1`.
     pub pinged_at: Option<Instant>,
-    /// When the watchdog timer was last reset, after a reload or for a new interval.
+    /// When the watchdog timer last started anew because the run finished a reload or sent `WATCHDOG_USEC=`.
     pub reset_at: Option<Instant>,
     /// The value of the last `WATCHDOG_USEC=`.
     pub watchdog_interval: Option<Duration>,
@@ -169,9 +169,9 @@ impl NotifySocket {
             };
             match descends_from(sender.pid, [main, reaper]) {
                 Some(true) => {}
-                // The sender or one of its ancestors has already exited, so it is unknown whether it belongs to the
-                // run. Trust it if it had the user of the child or of the node. From any other user, accept only
-                // `READY=1`.
+                // The sender or one of its ancestors has already exited, so it is unknown whether the sender belonged
+                // to the run. Accept the notification if the sender ran as the same user as the child or the node. From
+                // any other user, accept only `READY=1`.
                 None if has_user_of(&sender, main) => {}
                 None if text.lines().any(|line| line == "READY=1") => text = "READY=1".into(),
                 None | Some(false) => continue,

@@ -138,8 +138,8 @@ impl PortBoard {
         client: Option<ClientAddresses>,
     ) -> Option<ChildConnection> {
         let (main, ports) = self.runs().get(&run)?.clone();
-        // Fall back to the port that the run's service uses. During a rolling update, a run of the old version may know
-        // that port under another name.
+        // If the run has no port called `name`, use the port that its own spec gives to its service address. During a
+        // rolling update that renames the port, runs of the old version still have the old name.
         let port = ports.number(Some(name)).or(ports.served)?;
         // Register the connection before checking whether the run still accepts any. A concurrent stop then either sees
         // the connection and waits for it, or has closed the run so that the check fails.
@@ -147,8 +147,9 @@ impl PortBoard {
         if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
             return None;
         }
-        // If the run expects a PROXY header, refuse a connection that comes without the client's addresses. The
-        // forwarding node then has outdated routes, and tries again when it has newer ones.
+        // If the run expects a PROXY header, refuse a connection that comes without the client's addresses, which the
+        // header needs. They are missing only if the forwarding node has outdated routes and does not know that a
+        // header is needed. That node tries again when it has newer routes.
         let header = match ports.proxy_protocol(port) {
             Some(version) => client?.header(version),
             None => Vec::new(),
@@ -177,8 +178,8 @@ impl PortBoard {
 
     /// Waits until the open connections of a stopping run have ended, for at most `limit`.
     ///
-    /// `is_alone` means that no other child serves the same address, so new clients wait until this run is replaced.
-    /// The wait then also ends as soon as all connections are idle.
+    /// `is_alone` means that no other child serves the same address, so every moment of this wait delays new clients.
+    /// In that case this also returns as soon as all open connections are idle.
     pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration, is_alone: bool) {
         tokio::select! {
             () = self.hurry.cancelled() => {}

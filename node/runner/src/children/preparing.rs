@@ -43,8 +43,9 @@ impl PreparingRuns {
         }
     }
 
-    /// Applies an order to the runs that wait for the disk. For example, a stop cancels such a run. Returns the order
-    /// for further handling, unless it is a start that must itself wait for the disk.
+    /// Applies an order to the runs whose start is delayed until their files or their worker socket are ready. For
+    /// example, a stop cancels such a run. Returns the order for further handling, or `None` if it is a start that has
+    /// to be delayed too.
     pub fn filter(&mut self, order: ChildOrder, events: &mut VecDeque<ChildEvent>) -> Option<ChildOrder> {
         let cancelled: Vec<_> = match &order {
             ChildOrder::Start(start) if self.needs_the_disk(start) => {

@@ -20,15 +20,16 @@ use crate::messages::{Reporter, RunReport};
 
 /// The number of bytes that are kept of a health check's output. They become part of one line in `pando history`.
 pub const TAIL_BYTES: usize = 300;
-/// The default capacity of a pipe, so one read empties it.
+/// The buffer size for reading a health check's output. It equals the default capacity of a pipe, so one read empties
+/// the pipe.
 const PIPE_BYTES: usize = 64 << 10;
 
 /// The result of a health check. An error is the rest of a sentence that begins with "the check", such as "failed with
 /// exit code 1".
 pub type CheckResult = Result<(), String>;
 
-/// Starts the health check commands (*probes*) of one run, by sending requests to the `RunTable`. That table starts a
-/// command only after the previous one is gone.
+/// Starts the health check commands (*probes*) of one run, by sending requests to the task that manages all runs. That
+/// task starts a command only after the processes of the run's previous check command are gone.
 #[derive(Clone)]
 pub struct Prober {
     /// The run.

@@ -50,8 +50,8 @@ pub(super) enum LogChange {
 }
 
 impl LogFiles {
-    /// Opens and checks the log. Also returns where incomplete records, such as those that a crash leaves, were cut
-    /// off.
+    /// Opens and checks the log. If a file ends in an incomplete record, as after a crash, that record is removed. The
+    /// returned list says where this has happened.
     pub(super) fn open(folder: &Path, options: &LogOptions) -> Result<(Self, Vec<Cut>), StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
         for file in damage::log_files(folder)? {
@@ -104,8 +104,11 @@ impl LogFiles {
         Ok(entries)
     }
 
-    /// Writes a commit index and a change, and asks raft-log's flush thread to sync them and then call `flushed`. If
-    /// this write fails before it reaches that thread, or an earlier write has failed, `flushed` is dropped instead.
+    /// Writes a commit index and a change, and asks raft-log's flush thread to sync them. That thread then calls the
+    /// callback `flushed`.
+    ///
+    /// If this write fails before it reaches that thread, or if an earlier write has failed, `flushed` is dropped.
+    /// Dropping it calls it with `None`.
     pub(super) fn write(&mut self, committed: Option<StoredLogId>, change: LogChange, flushed: Flushed) {
         if self.failed.is_none()
             && let Err(error) = self.change(committed, change).and_then(|()| self.log.flush(true, Some(flushed)))
@@ -125,10 +128,10 @@ impl LogFiles {
         StorageError::io("write the log in", &self.folder)(copy).into()
     }
 
-    /// Records that a write has failed, and returns the first such error.
+    /// Records that a write has failed, and returns the error of the first failed write.
     ///
-    /// After a failed write, raft-log only reports that its flush thread is gone. So unless `error` comes from the
-    /// operating system, this records the error with which that thread ended.
+    /// A disk error ends raft-log's flush thread, and later calls only report that this thread is gone, which hides the
+    /// cause. So unless `error` comes from the operating system, this records the error that ended the thread instead.
     fn fail(&mut self, error: io::Error) -> &io::Error {
         self.failed.get_or_insert_with(|| match damage::is_from_the_system(&error) {
             true => error,
@@ -228,8 +231,8 @@ fn configuration(folder: &Path, options: &LogOptions) -> Result<raft_log::Config
     };
     let mut config = raft_log::Config::new(text);
     config.log_cache_capacity = Some(options.cache_bytes);
-    // The cache should be limited by its bytes, so allow it a high number of entries. Even a million empty entries take
-    // at most 128 MB.
+    // raft-log limits its cache of entries both by bytes and by number. Set the number high, so that normally only the
+    // byte limit applies. Even a million empty entries take at most 128 MB.
     config.log_cache_max_items = Some(1 << 20);
     config.wal.chunk_max_size = Some(options.file_bytes);
     config.wal.flush_batch_wait = Some(options.flush_window);

@@ -157,7 +157,8 @@ async fn a_torn_end_is_cut_and_what_was_acknowledged_before_stays() {
                     let again = all(&mut open(folder.path()).unwrap()).await;
                     assert_eq!(again.last(), Some(&entry(2, 3, 2)));
                 }
-                // Half a record that is followed by zeros looks like damage, so the log refuses it.
+                // The log may also refuse to open, because a partly written record with zeros after it looks like
+                // damage. That is allowed only if the file has both a part of the last record and the zeros.
                 Err(StorageError::Damaged { .. }) => assert!(zeros > 0 && end > bounds[bounds.len() - 2]),
                 Err(other) => panic!("{end} bytes and {zeros} zeros: {other}"),
             }
@@ -174,7 +175,8 @@ async fn long_log(folder: &Path) -> LogStore {
     log
 }
 
-/// If the disk becomes full just when the log begins a new file, that file ends inside its first record.
+/// If the disk becomes full just when the log begins a new file, that file ends inside its first record. Opening the
+/// log must then discard the file and keep all earlier entries.
 #[tokio::test]
 async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let folder = tempfile::tempdir().unwrap();
@@ -189,7 +191,8 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let begun = fs::read(before).unwrap();
     let first = record_bounds(&begun)[1];
     for bytes in [0, 1, first - 1] {
-        // The previous `open` has created a new last file. Remove it, so that the cut file can take its place.
+        // The previous `open` has created a new last file. Remove it, so that the test can write a truncated file in
+        // its place.
         for newer in damage::log_files(folder.path()).unwrap().into_iter().filter(|path| path > before) {
             fs::remove_file(newer).unwrap();
         }
@@ -287,7 +290,8 @@ async fn an_empty_log_beside_a_snapshot_is_refused() {
     assert!(log.ensure_follows(None).is_ok());
     let refused = log.ensure_follows(Some(7)).unwrap_err().to_string();
     assert!(refused.contains("the log that belongs to it is gone"), "{refused}");
-    // A new voter that catches up through a snapshot has saved a vote before, so its log is not empty.
+    // A log with a vote but no entries must be accepted beside a snapshot. A new voter has such a log after it has
+    // caught up through a snapshot.
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 8 }, committed: true };
     RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     assert!(log.ensure_follows(Some(7)).is_ok());
@@ -341,7 +345,8 @@ async fn after_a_failed_write_the_log_takes_no_more_and_names_the_first_reason()
     let folder = tempfile::tempdir().unwrap();
     let mut log = long_log(&folder.path().join("log")).await;
     fs::rename(folder.path().join("log"), folder.path().join("moved")).unwrap();
-    // The change fills the newest file, and the next file cannot be made.
+    // Provoke a failed write. This large entry fills the newest log file, and the next file cannot be created because
+    // the folder was just renamed.
     log.write(&mut log.state(), LogChange::Append(vec![record(&entry(1, 400, 2_000)).unwrap()]), drop);
     let first = format!("{:#}", anyhow::Error::new(log.sync().await.unwrap_err()));
     assert!(first.contains("cannot write the log in") && first.contains("No such file"), "{first}");
@@ -422,7 +427,8 @@ async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     let opened = read_from_disk();
     forget_cached(&file).unwrap();
     fs::read(&file).unwrap();
-    // If even this uncached read did not reach a disk, the file system is in memory, and the test can prove nothing.
+    // Find out whether the file system has a disk at all, by checking whether the uncached read above has reached one.
+    // On a file system in memory, the assertion below is skipped.
     let has_disk = read_from_disk() > opened;
     assert!(opened > before || !has_disk, "{before:?} bytes before, and {opened:?} after");
 }

@@ -101,8 +101,8 @@ impl StorageThread {
         });
         let flushed = Flushed::new(move |result| match result {
             Some(Ok(())) => answer.send(Ok(())),
-            // This callback may run on the flush thread. Only the storage thread can find out why the flush thread has
-            // failed, so pass the failure there.
+            // The write has failed. Queue a job that looks up the cause and passes it to `answer`. This callback may
+            // run on raft-log's flush thread, but the lookup must run on the thread that owns the log files.
             failed => {
                 let explain = move |files: &mut LogFiles| answer.send(Err(files.failure(failed.and_then(Result::err))));
                 _ = jobs.send(StorageJob::Do(Box::new(explain)));

@@ -140,7 +140,8 @@ impl SnapshotReceiver {
         self.unfinished.write_all(chunk).map_err(StorageError::io("write", &self.unfinished.path))
     }
 
-    /// Syncs and verifies the received snapshot. It becomes the current one only when it is installed.
+    /// Syncs and verifies the received snapshot. It replaces the current snapshot only when it is passed to
+    /// [`SnapshotStore::adopt`].
     pub fn finish(self) -> Result<Snapshot, StorageError> {
         let unverified = self.unfinished.into_inner().into_snapshot(Header::default())?;
         match unverified.verify() {
