@@ -292,7 +292,8 @@ pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
 /// If a node is asked to download a file, it waits at most this long before it answers that the download is not
 /// finished. This is shorter than [`QUESTION_LIMIT`], so the answer arrives before the request times out.
 const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
-/// A start fails if no voter supplies a file for this long. A voter can restart within that time.
+/// The start of a child fails if no voter supplies one of its files for this long. That is enough time for a voter to
+/// restart.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts to fetch a file from the voters.
 const FETCH_AGAIN: Duration = Duration::from_millis(250);

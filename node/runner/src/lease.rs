@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use pando_node_guard::{BootTime, FENCE_MARGIN};
 
-/// The time that the guard has to report that it killed the children of an expiring lease, counted from when the kill
-/// was due. The guarantee that no child runs twice assumes that the guard is scheduled within 100 ms.
+/// Shortly before a lease ends, the guard must kill the children and report that to the node. If that report is this
+/// late, the node treats the guard as hung. The value is the longest scheduling delay of the guard that Pando's
+/// guarantee against two copies of a child allows for.
 pub(crate) const FENCE_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The most unanswered requests for a lease renewal (beats) to remember. An answer to an older one would come too late
 /// to renew the lease.
 const MAX_UNANSWERED_BEATS: usize = 256;
-/// The longest time without a lease renewal is remembered for this long, so that a metrics scrape once a minute sees
-/// every lease that nearly ran out.
+/// The node has a metric for the longest time that its lease went without a renewal. It keeps each peak for this long,
+/// so that a scrape once a minute sees every lease that nearly ran out.
 const PEAK_AGE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The lease of one session.
@@ -131,8 +132,8 @@ impl Lease {
         self.is_over(now) && now.since(seen) >= FENCE_REPORT_TIMEOUT
     }
 
-    /// The next time at which [`Self::fence_is_missing`] must be called: first when the guard should kill the children,
-    /// and then at the end of the lease.
+    /// When the node must next check whether the guard has killed the children of an expiring lease in time. This is
+    /// the time at which that kill is due, or the end of the lease if the kill is due already.
     pub fn next_check(&self, now: BootTime) -> BootTime {
         if now < self.kill_at() { self.kill_at() } else { self.end() }
     }

@@ -48,8 +48,8 @@ pub enum ChildOrder {
     Signal(Incarnation, Signal, SignalReply),
     /// Delivers messages to their workers.
     Deliver(Vec<Hand>),
-    /// Pauses (`true`) or resumes reading results from the workers' sockets. Their timeouts pause too. The sockets of
-    /// workers that are stopping are still read.
+    /// Pauses (`true`) or resumes reading message results from the workers' sockets. The workers' timeouts pause too,
+    /// so that no worker counts as hung because its result is unread. Workers that are stopping are still read.
     HoldWorkers(bool),
     /// Sets the time at which the guard kills the runs of this session, unless another renewal comes first. A session
     /// that is over cannot be renewed. The guard confirms with [`FromGuard::Renewed`], but may confirm only the last of
@@ -60,7 +60,8 @@ pub enum ChildOrder {
     EndSession(SessionId),
     /// Sets the voters to which the guard reports the death of this node.
     SetVoters(Vec<VoterAddress>),
-    /// Passes [`ToGuard::Pace`] or [`ToGuard::Limit`] on to the guard.
+    /// Forwards a setting to the guard: either the length and renewal interval of the lease ([`ToGuard::Pace`]), or how
+    /// long a run may continue without a renewal ([`ToGuard::Limit`]).
     SendToGuard(ToGuard),
     /// Pings the guard. It answers with [`FromGuard::Here`], with this number or a later one.
     PingGuard(u64),
@@ -80,8 +81,8 @@ pub enum ChildOrder {
 pub struct RunStart {
     /// The child.
     pub path: Path,
-    /// The number of the run. The run starts only if it is higher than that of every earlier run of this child here. As
-    /// an exception, a child with `on_disconnect = "continue"` may restart under its newest number.
+    /// The number of the run. The run starts only if this number is higher than that of every earlier run of the child
+    /// on this node. As an exception, a child with `on_disconnect = "continue"` may restart with its last number.
     pub incarnation: Incarnation,
     /// The session that the run belongs to. A [`ChildOrder::Renew`] for that session must precede the start.
     pub session: SessionId,
@@ -152,9 +153,10 @@ pub(crate) enum RunReport {
     Ready,
     /// The run was not ready within this time. The text is the last failure of a network check.
     Unready(Duration, Option<String>),
-    /// The result of the liveness check, as in [`Observation::Checked`].
+    /// The result of the liveness check: the error if the run has failed it too often, or `None` if the run passes.
     Checked(Option<String>),
-    /// The result of the repeated readiness check, as in [`Observation::Rechecked`].
+    /// The result of a readiness check that is repeated after the run became ready: the error, or `None` if the run
+    /// passes again.
     Rechecked(Option<String>),
     /// The run has sent `EXTEND_TIMEOUT_USEC=` to ask for this much more time, counted from now.
     Extend(Duration),
@@ -174,8 +176,8 @@ pub(crate) enum RunReport {
     Settled(Vec<Settlement>),
     /// The worker must be killed.
     Kill(KillReason),
-    /// The worker was sent `stop` on its socket, so the stop signal may follow. The duration, if any, caps the grace
-    /// period.
+    /// The node has written the message `stop` to the worker's socket, so it may now send the stop signal. The
+    /// duration, if any, caps the grace period before SIGKILL.
     StopSent(Option<Duration>),
     /// Everything that the worker sent on its socket has been read and reported.
     Closed(Remains),

@@ -36,9 +36,11 @@ pub struct SessionRecord {
 }
 
 impl SessionRecord {
-    /// Reads the sessions of earlier node processes from `folder`. Call it only while holding the guard's lock, after
-    /// killing any leftover processes. That shows that the sessions which began in the environment `here` are over.
-    /// Sessions from elsewhere, as in a copied data folder, are left out, so the cluster waits for their leases.
+    /// Reads from `folder` the sessions of earlier node processes, all of which are over. To make sure of that, call it
+    /// only while holding the guard's lock, and after killing any leftover processes.
+    ///
+    /// The lock and the kills cover only this machine and data folder, which `here` identifies. Sessions that began
+    /// elsewhere, as in a copied data folder, are left out, so the cluster waits until their leases end.
     ///
     /// An invalid line is left out too. It was being written when the machine stopped, so no run started under that
     /// session.

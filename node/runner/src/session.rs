@@ -95,8 +95,8 @@ pub struct Runner<P: Processes> {
     processes: P,
     record: SessionRecord,
     state: SessionState,
-    /// The sessions that are over, but whose processes the guard has not reported gone yet. Runs whose `on_disconnect`
-    /// lets them outlive their session do not keep it in this set.
+    /// The sessions that are over, but whose processes the guard has not yet reported as gone. The guard does not wait
+    /// for runs that may outlive their session because of their `on_disconnect` setting.
     lingering: BTreeSet<SessionId>,
     /// While the node has no session, the runs that have outlived the last one because of their `on_disconnect`.
     survivors: SurvivingRuns,
@@ -139,9 +139,9 @@ struct HeldSession {
     /// The leader's newest list of what should run here. It is stored only while this session takes over runs from an
     /// older one, and is applied again once the cluster has confirmed that takeover.
     newest: Option<Desired>,
-    /// Whether the Raft log has a report from this session, which shows that the node uses it. Until then, no run with
-    /// `on_disconnect = "keep"` or `stop_after` starts. If the lease ended before such a report, the cluster would
-    /// assume that the run never started, and would start a second copy.
+    /// Whether the Raft log has a report from this session, which tells the cluster that the node uses the session. If
+    /// the lease ends without one, the cluster assumes that nothing started here, and starts the children elsewhere. So
+    /// runs that can outlive the lease (`on_disconnect = "keep"` or `stop_after`) must wait until this is true.
     is_known: bool,
     leader: Option<NodeName>,
     /// When the last answer that renewed the lease arrived.
@@ -329,11 +329,11 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Asserts in debug builds that the lease is still valid after the main loop has handled an input. `before` is the
-    /// end of the lease before that input.
+    /// Asserts in debug builds that the main loop has handled its last input under a valid lease. `before` is the end
+    /// of the lease before that input, and `checked_at` is when the loop last checked the lease.
     ///
-    /// The lease is compared with `checked_at`, when the loop last checked it, because this process may have been
-    /// paused since then. That is safe, because the guard refuses a start that arrives too late.
+    /// The assertion uses `checked_at` instead of the current time, because this process may have been paused since
+    /// then. Such a pause does no harm, because the guard refuses to start a run after the lease has ended.
     fn assert_lease_is_valid(&self, checked_at: BootTime, before: Option<BootTime>) {
         let Some(end) = self.lease_end() else { return };
         debug_assert!(checked_at < end, "the runner must not act under a session whose lease has ended");

@@ -168,8 +168,8 @@ impl Voters {
         Self { senders: watch::channel(senders).1, directory: None, window: None }
     }
 
-    /// Sets a limit that the node announces to the leader: it should pause deliveries while the unfinished messages on
-    /// this node take this many bytes.
+    /// Limits the total bytes of the mailbox messages that this node has received but not finished. The node announces
+    /// the limit to the leader, which pauses its deliveries when the limit is reached.
     pub fn with_window(self, bytes: u64) -> Self {
         Self { window: Some(bytes), ..self }
     }
@@ -442,8 +442,9 @@ impl VoterLink {
         }
     }
 
-    /// Passes lease renewal requests directly to the voter in this process, in place of a network stream. This future
-    /// is dropped if the other streams to that voter fail, so a node that cannot receive orders cannot renew its lease.
+    /// Passes lease renewal requests directly to the voter in this process, in place of a network stream. This stops if
+    /// the network streams that carry that voter's orders fail. That is intended, because a node that cannot receive
+    /// orders must not keep its lease.
     async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
         let (answer, mut answers) = mpsc::channel(BEATS_WAITING);
         loop {

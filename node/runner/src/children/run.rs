@@ -27,11 +27,13 @@ use super::usage::UsageMeter;
 use crate::messages::{KillReason, Remains, Reporter, RunReport};
 use crate::worker::WorkerHandle;
 
-/// A service manager such as systemd may send SIGTERM to the node and to all its children at once. This is the longest
-/// expected time between the first and the last of those signals.
+/// A service manager such as systemd may send SIGTERM to the node and to all its children at once. If a child seems to
+/// have ended that way, the report of its exit is delayed for this long. The node's own SIGTERM should arrive
+/// meanwhile, so that the exit is not counted as a crash.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
-/// How long the report of an exit with code 0 is delayed, in case a SIGTERM caused the exit and the node is about to
-/// get one too. It is shorter than [`SIGNAL_SPREAD`], because most such programs have simply finished.
+/// How long the report of an exit with code 0 is delayed. A service manager that stops the node may send SIGTERM to the
+/// child first, and the child may then exit with 0. The delay lets the node get its own SIGTERM and report the exit as
+/// a stop. It is short, because most programs that exit with 0 have simply finished.
 const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
 
 /// The state of a run on this node. It exists from the order to start until all processes of the run, including those
@@ -64,7 +66,7 @@ pub struct LocalRun {
     /// The registration of the secret with which the run authenticates on the node's socket. Dropping it revokes the
     /// secret.
     pub secret: Option<SecretEntry>,
-    /// During a stop, the time beyond which the run cannot extend its grace period.
+    /// The latest time at which a stopping run gets SIGKILL, even if it asks for more time with `EXTEND_TIMEOUT_USEC=`.
     pub latest_kill: Option<Instant>,
     /// A health check command that starts once the previous one has ended, and the channel for its result.
     pub next_probe: Option<(Command, oneshot::Sender<CheckResult>)>,
@@ -78,14 +80,15 @@ pub struct LocalRun {
     pub is_oom_victim: bool,
     /// Whether an operator has sent SIGTERM to the run.
     pub terminated_by_operator: bool,
-    /// Whether the report of the exit is waiting for [`Self::report_delay`].
+    /// Whether the run has ended, but the report of its exit is still held back in case the whole node is being stopped
+    /// too. [`Self::report_delay`] gives the length of that delay.
     pub is_delayed: bool,
     /// Whether the run was asked to stop. Its readiness no longer matters then.
     pub stopping: bool,
     /// The connection to the worker, if the run has a mailbox.
     pub worker: Option<WorkerHandle>,
-    /// The settings that the worker sent when it declared itself ready. They wait here until the cluster can be
-    /// notified.
+    /// The delivery settings, such as the prefetch, that the worker sent when it declared itself ready. They wait here
+    /// until the start of its process has been reported to the cluster.
     pub worker_ready: Option<Readiness>,
     /// The reason why this node killed the worker, for example because it hung on a message.
     pub verdict: Option<KillReason>,
@@ -256,7 +259,8 @@ impl LocalRun {
         Some(at.saturating_duration_since(ready_at).min(self.ran(ending, at)))
     }
 
-    /// Whether the run ended because it was killed for its [`KillReason`], and not earlier for another reason.
+    /// Whether this node killed the worker for a fault, such as a hang on a message, and that kill ended it. This is
+    /// false if the worker had already ended for another reason.
     fn was_killed_for_verdict(&self, ending: &RunEnding) -> bool {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }

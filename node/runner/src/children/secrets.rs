@@ -23,8 +23,8 @@ pub struct SecretBoard(Arc<Mutex<BTreeMap<TokenHash, KnownRun>>>);
 pub struct KnownRun {
     /// The child.
     pub path: Path,
-    /// The sender path of the run's requests to mailboxes, under which it also gets the replies. All workers of a pool
-    /// use the pool's path, so that one worker can retry a request that another one has sent.
+    /// The path that counts as the sender when the run sends a request to a mailbox and waits for the reply. All
+    /// workers of a pool use the pool's path, so that one worker can retry a request that another one has sent.
     pub asks_as: Path,
     /// The permits for the connections that the run may still open.
     pub connections: Arc<Semaphore>,

@@ -48,8 +48,8 @@ pub struct RunTable {
     pub folders: RunFolders,
     cgroups: Cgroups,
     logs: LogWriter,
-    /// When old logs were last removed. At first this is the creation time of the table, which postpones the first
-    /// removal until the table knows which children run here and still need their logs.
+    /// When the logs of children that no longer run here were last removed. It starts as the current time, so that no
+    /// removal happens right after the node's start. The node does not know yet which children will run here then.
     old_logs: Instant,
     report: Reporter,
     board: RunBoard,
@@ -58,8 +58,8 @@ pub struct RunTable {
     holds_workers: watch::Sender<bool>,
     runs: BTreeMap<Incarnation, LocalRun>,
     memory_of_paths: BTreeMap<Path, PathMemory>,
-    /// The sessions whose processes the guard has reported gone. Each waits here until the exits of all its runs have
-    /// been added to `events`.
+    /// The sessions that have no processes left, according to the guard. The node's session loop is told so only after
+    /// the exits of all runs of that session were added to `events`. Until then, the session waits here.
     gone: BTreeSet<SessionId>,
     stopping: bool,
     kernel_log: Option<KernelLog>,
@@ -67,7 +67,7 @@ pub struct RunTable {
     pub events: VecDeque<ChildEvent>,
 }
 
-/// The facts about a path that are still needed after its runs have ended.
+/// What the node remembers about a child after its runs have ended, such as its newest incarnation.
 struct PathMemory {
     newest: Incarnation,
     /// When the last run of the path ended, or `None` while a run exists.
@@ -143,8 +143,8 @@ impl RunTable {
         let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
         self.memory_of_paths.insert(path.clone(), memory);
         self.forget_old_paths();
-        // Match the pending OOM kills in the kernel's log to runs now. The new process may reuse the PID of an earlier
-        // victim, and would later be mistaken for it.
+        // Read the new OOM kills from the kernel's log before the process starts, and match them to runs by PID. The
+        // new process may reuse the PID of an earlier victim, so a later match could blame the wrong run.
         self.note_oom_victims();
         if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
             self.note_end(&path, incarnation, &spec);

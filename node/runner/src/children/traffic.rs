@@ -32,9 +32,9 @@ impl Default for RunTraffic {
 }
 
 impl RunTraffic {
-    /// Returns when the run's connections are idle: no client waits for an answer, and no byte has moved for a fifth of
-    /// the drain timeout `drain` (at least 1 s). An answer may pause midway, and a user who sets a long timeout
-    /// probably expects longer pauses.
+    /// Waits until the run's connections are idle: no client waits for an answer, and no byte has moved for a while.
+    /// That quiet period is a fifth of the drain timeout `drain`, and at least 1 s. It grows with the timeout because a
+    /// user who sets a long timeout probably expects long pauses in the middle of an answer.
     pub async fn until_idle(&self, drain: Duration) {
         let quiet = QUIET.max(drain / 5);
         let last = || self.began + Duration::from_millis(self.last.load(Ordering::SeqCst));

@@ -65,7 +65,8 @@ impl ProcessTable {
             }
             children
         });
-        // The reaper's CPU time includes that of the orphans that it has reaped.
+        // Add up the usage of all processes below the reaper. Start with the reaper's own CPU time, because that
+        // includes the time of the ended processes that it has reaped.
         let mut pages = 0;
         let mut ticks = Stat::of(reaper).ok()??.cpu_ticks;
         let mut parents = vec![reaper];

@@ -102,8 +102,9 @@ pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWrite
     for old in earlier_paths(child).iter().rev().filter(|old| !paths.contains(old.as_path())) {
         _ = child.remove(old);
     }
-    // Write the list of installed paths with a placeholder for its heading, the checksum that marks these archives as
-    // installed. The real heading follows after the copy, so an interrupted copy is repeated at the next start.
+    // Write the file that lists the installed paths. It normally begins with a checksum that marks these archives as
+    // installed, but write dashes there for now. The checksum is filled in after all files are copied, so an
+    // interrupted copy is repeated at the next start.
     let mut list = child.file(LIST.as_ref())?;
     let heading = heading(data, packages);
     let names = paths.iter().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));

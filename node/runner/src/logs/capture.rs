@@ -22,8 +22,8 @@ use crate::task_streams::AttachedOutput;
 
 /// How long the report of an exit waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
-/// If a client waits for a run's output, the report of its exit waits up to this long for the last output, instead of
-/// [`DRAIN_LIMIT`]. Such a run also waits this long for a slow disk before its lines are dropped.
+/// The longest wait for the output of a run whose client needs all of it, such as a one-off task. The report of the
+/// exit waits this long for the last output. If the disk is slow, lines also wait this long before they are dropped.
 const AWAITED_LIMIT: Duration = Duration::from_secs(5);
 /// A run's pipes are still read for this long after its exit was reported, so that a busy machine loses no lines. The
 /// limit is needed because a process outside the run may hold the pipes open forever.
@@ -63,13 +63,14 @@ impl Pipes {
         Self { is_awaited, ..self }
     }
 
-    /// Makes the capture also forward all output to the client that is attached to this task. A slow client then slows
-    /// the task down.
+    /// Also forwards all output to a client that is connected to the standard streams of this one-off process. If that
+    /// client reads slowly, the process is slowed down.
     pub fn attached(self, output: AttachedOutput) -> Self {
         Self { attached: Some(output), ..self }
     }
 
-    /// Ends the output of a run that will not start.
+    /// Drops the pipes of a run that will not start. If a client is waiting for its output, the client sees the end of
+    /// the stream.
     pub fn discard(self) {
         self.attached.iter().for_each(|output| output.finish(true));
     }
@@ -227,8 +228,8 @@ impl RunOutput {
         if lines.is_empty() && self.lost == 0 {
             return;
         }
-        // If a client will read this output from the log, wait for space in the writer's queue instead of dropping
-        // lines. An attached client gets the output directly, so its run need not wait.
+        // If a client will read this output from the log, wait for space in the log writer's queue instead of dropping
+        // lines. That is not needed if the client gets a direct copy of the output (`attached`).
         if self.is_awaited && self.attached.is_none() && self.lost == 0 {
             _ = timeout(AWAITED_LIMIT, self.writer.wait_for_space()).await;
         }

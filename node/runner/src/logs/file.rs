@@ -27,8 +27,8 @@ use super::{LINE_BYTES, LOG_FILE, LOG_FILES};
 
 /// Files are read in blocks of this size. A block holds the longest record.
 pub const BLOCK: u64 = 32 << 10;
-/// The number of bytes that are read from the start of a log file to identify it, by its header line or else by a
-/// checksum. The longest header fits into them.
+/// The number of bytes that are read from the start of a log file to find its place among the rotated files. A header
+/// line, which always fits, gives that place. A file without one is identified by a checksum of its start.
 const HEAD: u64 = 64;
 
 /// A stored line, or a part of one.
@@ -104,7 +104,7 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Returns `None` if the file does not exist or has no line yet.
+    /// Opens the log file `name`. Returns `None` if it does not exist or has no line yet.
     pub fn open(name: &Path) -> io::Result<Option<Self>> {
         let file = match File::open(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

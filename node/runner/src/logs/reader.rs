@@ -17,7 +17,8 @@ use pando_protocol::logs::LogRequest;
 use super::cursor::{LogCursor, LogRemark};
 use super::log_folder;
 
-/// The most logs that keep their files open and a block in memory. The other logs are opened again for each read.
+/// The most logs that a reader keeps open at once, each with a read buffer. Any further logs are opened again for each
+/// read.
 const OPEN_LOGS: usize = 16;
 /// One call of `next_block` stops collecting lines once they take this much memory.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -89,7 +90,8 @@ impl LogReader {
     }
 
     fn begin_round(&mut self) -> io::Result<()> {
-        // Drop the time filter for lines that are written from now on. If the clock is set back, it would hide them.
+        // Stop filtering lines by the request's `since` time, because all further lines are new. If the system clock
+        // were set back, new lines could look older than `since`, and the filter would hide them.
         self.request.options.since = None;
         self.discover(self.request.path.clone())?;
         for index in 0..self.logs.len() {

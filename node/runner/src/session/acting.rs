@@ -16,8 +16,8 @@ use crate::error::{RunnerError, Silence};
 use crate::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 use crate::voters::assignments::Assignments;
 
-/// The report of a restart may wait for the child's backoff delay divided by this number. If the child crashes again
-/// meanwhile, both reports share one Raft log entry.
+/// The node delays its report that a child has restarted by up to the backoff delay divided by this number. If the
+/// child crashes again meanwhile, the restart and the crash share one Raft log entry.
 const START_REPORTED_WITHIN: u32 = 4;
 /// The longest delay for the report of a restart.
 const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
@@ -32,8 +32,9 @@ impl<P: Processes> Runner<P> {
         session.newest = session.adoption.is_some().then(|| desired.clone());
         let actions = plan_with(desired, &session.runs, session.adoption.as_ref());
         self.carry_out(actions, desired);
-        // Forget ended runs only if no takeover of runs from an older session is pending. During a takeover, `desired`
-        // may omit an ended run that the leader lists again later. If that run were forgotten, it would start again.
+        // Forget the ended runs that the leader no longer lists. Skip this while the session is still taking over runs
+        // from an older session. The leader may then omit an ended run and list it again later, and a node that had
+        // forgotten the run would start it a second time.
         if let SessionState::Held(session) = &mut self.state
             && session.adoption.is_none()
         {
@@ -65,8 +66,9 @@ impl<P: Processes> Runner<P> {
         for action in actions {
             match action {
                 Action::Start(wanted) => {
-                    // A run that can outlive the lease may start only after the Raft log shows that the node uses this
-                    // session. Any report under the session shows that, so send an empty one if there was none yet.
+                    // A run that can outlive the lease may start only once the cluster knows that the node uses this
+                    // session. Otherwise the cluster could assume that it never started, and start a second copy. Any
+                    // report under the session tells the cluster, so send an empty one if there was none yet.
                     if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_observed() {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);

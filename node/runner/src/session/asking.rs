@@ -27,8 +27,8 @@ pub(super) struct PendingSession {
     first: Option<BootTime>,
     /// The earliest time to request a new session while processes of the last one may still exist.
     not_before: BootTime,
-    /// The number of the last ping to the guard before the previous session ended. An answer to a later ping shows that
-    /// the guard has sent SIGKILL to that session's processes, so a new session may be requested.
+    /// The number of the last ping to the guard before the node ordered it to kill the previous session's processes.
+    /// The guard handles messages in order, so an answer to a later ping shows that it has sent them SIGKILL.
     after_ping: u64,
     /// The nonces of earlier session requests, which got no answer in time but may still get one.
     earlier: VecDeque<u64>,
@@ -54,9 +54,9 @@ impl PendingSession {
         Self::after_session(nonce, now, 0)
     }
 
-    /// Creates the state after a session has ended. The next session is requested as soon as the old processes are
-    /// gone. If they linger, it is requested from `not_before` on, once the guard has answered a later ping than
-    /// `after_ping`, which shows that it has sent them SIGKILL.
+    /// Creates the state of a node whose session has ended. The node requests a new session once the old processes are
+    /// gone. If they linger, it requests one anyway from `not_before` on, provided that the guard has sent them
+    /// SIGKILL. The guard shows that by answering a ping with a higher number than `after_ping`.
     pub(super) fn after_session(nonce: u64, not_before: BootTime, after_ping: u64) -> Self {
         Self { nonce, first: None, not_before, after_ping, earlier: VecDeque::new(), late: None }
     }
@@ -74,8 +74,9 @@ impl<P: Processes> Runner<P> {
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
         }
-        // Replace the request's nonce once it is half a lease old. A granted lease counts from the first request with
-        // its nonce, because the leader may have answered that copy, so an old nonce would give a nearly expired lease.
+        // Give the session request a new nonce if it has been unanswered for half a lease. The node repeats the request
+        // with the same nonce, and cannot tell which copy a grant answers. So it must count the lease from the first
+        // copy, and with an old nonce the lease would be nearly over on arrival.
         if asking.first.is_some_and(|first| now.since(first) > self.times.lease / 2) {
             asking.earlier.truncate(EARLIER_NONCES - 1);
             asking.earlier.push_front(asking.nonce);
@@ -137,8 +138,9 @@ impl<P: Processes> Runner<P> {
             && self.newest_begun < Some(id)
         {
             asking.earlier.remove(position);
-            // Date the provisional lease 1 ms back. Only a renewal request that was sent after the start of a lease can
-            // extend it, and the first one is sent right now.
+            // The grant answers an old request, so the session may be used only after a lease renewal. Create a
+            // placeholder lease to track that renewal. It begins 1 ms in the past, because the renewal request is sent
+            // right now, and counts only if it is later than the lease's start.
             let lease = Lease::granted(self.times.lease, now.minus(Duration::from_millis(1)));
             asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
             self.beat_for_late_grant(now);

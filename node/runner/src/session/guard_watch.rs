@@ -28,7 +28,8 @@ const FENCE_CHECKS: u32 = 10;
 pub struct GuardWatch {
     /// The longest time that the guard may take for an answer.
     timeout: Duration,
-    /// If two calls of [`Self::is_silent`] are further apart than this, the node itself was paused.
+    /// The node checks regularly whether the guard is overdue with an answer. If two such checks are further apart than
+    /// this, the node itself was paused, and the delay is not blamed on the guard.
     pause: Duration,
     /// The time since which the guard has owed a confirmation of a lease renewal.
     unconfirmed_since: Option<BootTime>,
@@ -82,9 +83,9 @@ impl GuardWatch {
         }
     }
 
-    /// Restarts the timeouts for the guard's answers, because it has just started a run and so is not hung. On an
-    /// overloaded machine, a queue of starts may delay its answers for a long time. That is safe, because the guard
-    /// checks the lease before each start.
+    /// Notes that the guard has started a run, which shows that it is not hung, and restarts the timeouts for its
+    /// answers. On an overloaded machine, many queued starts can thus postpone the timeouts for a long time. That is
+    /// safe, because the guard checks before each start whether the lease has run out.
     pub fn started(&mut self, now: BootTime) {
         self.restart_timeouts(now);
     }
@@ -140,7 +141,8 @@ impl GuardWatch {
         self.fence.take_if(|fence| fence.session == session);
     }
 
-    /// When the caller must next call [`Self::fence_is_overdue`].
+    /// When the node must next check for the guard's report that it killed the children of an expired lease. Returns
+    /// `None` if no such report is expected.
     pub fn next_check(&self) -> Option<BootTime> {
         self.fence.as_ref().map(|fence| fence.next_check)
     }

@@ -75,8 +75,8 @@ impl<P: Processes> Runner<P> {
         let took = now.since(leaving.since);
         let timeout = self.times.lease / 2;
         let is_unconfirmed = took >= timeout && session.outbox.holds(leaving.leaving_number);
-        // Check whether the lease has gone without a renewal for `timeout`. The last renewal counts from `end - lease`,
-        // so `now + lease - end` is its age.
+        // Check whether the lease has gone without a renewal for `timeout`. A lease ends one lease length after its
+        // last renewal, so the time since that renewal is `now + length - end`.
         let is_unanswered = now.plus(self.times.lease).since(session.lease.end()) >= timeout;
         if leaving.stops_alone || !(is_unconfirmed || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
             return;
@@ -105,8 +105,8 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else { return self.has_left_without_session(now) };
         let Some(leaving) = &mut session.leaving else { return false };
         let mut alive = session.runs.alive();
-        // Ignore the runs that are still waiting to start. Normally the leader withdraws them, but the node is now
-        // shutting down without the leader's orders.
+        // If the node stops its children without the leader's orders, do not wait for runs that have not started. They
+        // will never start, and no leader may be there to withdraw them.
         if leaving.stops_alone {
             alive.retain(|(_, _, state)| *state != Local::Waiting);
         }

@@ -18,9 +18,9 @@ impl<P: Processes> Runner<P> {
     /// lease, and resends the reports that the leader has not confirmed in time.
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
-        // Ping the guard to check that it does not hang. Each lease renewal also comes with a ping, so this one is
-        // skipped after a renewal, to wake the guard less often. With a long renewal interval it is never skipped,
-        // because the next ping would detect a hung guard only after the end of the lease.
+        // Ping the guard to check that it does not hang. Skip the ping if the lease was just renewed, because the guard
+        // was pinged with that renewal. Never skip it if renewals are far apart, because a hung guard would then be
+        // detected only after the end of the lease.
         let may_skip_ping = self.times.beat <= self.times.lease / 8;
         if !(std::mem::take(&mut self.was_renewed) && may_skip_ping) {
             self.processes.order(ChildOrder::PingGuard(self.guard.ping(now)));
@@ -264,8 +264,9 @@ impl HeldSession {
     }
 }
 
-/// Lease renewal requests normally go only to the leader. Once in this many, all voters get the request and
-/// [`RunnerWord::Holds`], so that a future leader knows the session even if an earlier message was lost.
+/// Lease renewal requests normally go only to the leader. One in this many goes to all voters, together with a message
+/// that names the node's session. A voter that missed earlier messages then still knows the session if it becomes the
+/// leader.
 const BROADCAST_EVERY: u64 = 25;
 
 fn is_large(observation: &Observation) -> bool {

@@ -15,8 +15,8 @@ const MAX_RESENDS_AT_ONCE: usize = 256;
 const TRANSFER_BYTES: usize = 64 << 10;
 /// The time in which [`TRANSFER_BYTES`] reach the leader and the other voters over links of 10 Mbit/s.
 const TRANSFER_TIME: Duration = Duration::from_millis(250);
-/// The most extra time that large results of workers get for their transfer before they are resent. That extra time
-/// doubles with each resend. After a reconnect or a change of leader, they are resent at once.
+/// The node waits longer before it resends large unconfirmed results of workers, and doubles that extra wait with each
+/// resend. This is the cap on the extra wait. After a reconnect or a change of leader, it resends at once.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(20);
 
 /// The numbered reports of this node that the cluster has not confirmed yet.

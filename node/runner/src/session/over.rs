@@ -14,8 +14,8 @@ use crate::lease::loss::Circumstances;
 use crate::messages::{ChildOrder, Processes};
 
 /// After a session has ended, the node waits this long for its processes to be gone. It then requests a new session
-/// anyway, provided that the guard still answers. In that case the guard has sent them SIGKILL, and only the kernel
-/// delays their end.
+/// anyway, provided that the guard still answers pings. A guard that answers has already sent SIGKILL to those
+/// processes, so they are only stuck in the kernel.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 
 impl<P: Processes> Runner<P> {

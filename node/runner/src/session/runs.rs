@@ -26,8 +26,8 @@ pub struct SessionRuns {
     exits: BTreeMap<Path, LastExit>,
     /// The Raft log index of the newest list of assigned runs that this node has acted on.
     acted_on: u64,
-    /// The runs that still exist here although the cluster may have replaced them, for example during an outage. New
-    /// runs cannot use their paths, ports and slots until they have ended.
+    /// The runs that still exist here although the cluster may have replaced them, for example during an outage. Until
+    /// they have ended, new runs cannot use their paths, their ports or their share of the node's capacity.
     orphaned: BTreeSet<Incarnation>,
     health: LocalHealth,
     /// The capacity of the node.
@@ -247,9 +247,12 @@ impl SessionRuns {
         true
     }
 
-    /// At the end of a session, forgets all runs except those whose `on_disconnect` lets them continue. Such a run
-    /// stays if it is running or stopping, or waits for a start that needs no session. If it has ended, it stays only
-    /// if it is in `unreported`, the runs with reports that the cluster has not confirmed.
+    /// At the end of a session, forgets all runs except those whose `on_disconnect` lets them continue. Such a run is
+    /// kept in three cases:
+    ///
+    /// - It is running or stopping.
+    /// - It waits to start, has `on_disconnect = "continue"`, and needs no resource that an older run holds.
+    /// - It has ended and is in `unreported`, which means that the cluster has not confirmed all reports about it.
     pub fn retain_survivors(&mut self, unreported: &BTreeSet<Incarnation>) {
         // Reset the log index, so that the next session's first list of assigned runs is accepted.
         self.acted_on = 0;

@@ -136,9 +136,12 @@ impl Adoption {
         waits
     }
 
-    /// Returns the report that this session takes over the runs of older sessions, followed by the held-back reports
-    /// about those runs. Pass the sequence number of the first to [`Self::set_report_number`]. Returns nothing if it
-    /// was sent before, or if an older session is in `lingering` and so may still have other processes.
+    /// Returns the reports to send when this session takes over runs from older sessions. The first announces the
+    /// takeover, and its sequence number must be passed to [`Self::set_report_number`]. The others say what has
+    /// happened to those runs meanwhile.
+    ///
+    /// The list is empty if the takeover was already announced. It is also empty while one of the older sessions is in
+    /// `lingering`, the set of sessions whose killed processes are not gone yet.
     pub fn take_reports(&mut self, lingering: &BTreeSet<SessionId>) -> Vec<Observation> {
         if self.report_number.is_some() || !self.sessions.is_disjoint(lingering) {
             return Vec::new();

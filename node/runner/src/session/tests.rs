@@ -41,8 +41,8 @@ enum Order {
     HoldWorkers(bool),
     EndSession(SessionId),
     KillGuard,
-    /// A `stop_after` limit for the guard: the run, the session whose renewals restart that timer, and the grace
-    /// period.
+    /// An order that tells the guard how long a run may continue without a lease renewal (`stop_after`). It records the
+    /// run, the session whose renewals count, and the run's grace period.
     Limit(u64, SessionId, Duration),
 }
 

@@ -1,7 +1,7 @@
 //! Restarts runs with `on_disconnect = "continue"` while the node is cut off from the cluster.
 //!
-//! After the node has reconnected, the cluster may already have replaced some of its runs. New runs wait for the paths,
-//! ports and slots that these *orphaned* runs still use.
+//! After the node has reconnected, the cluster may already have replaced some of its runs. These *orphaned* runs still
+//! use paths, ports and slots (units of the node's capacity). A new run that needs those must wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,8 @@ pub(super) struct LocalHealth {
 
 impl LocalHealth {
     /// Notes that the process of a run has ended. If this node stopped it for a failed liveness check, this returns the
-    /// error of that check. After any other exit, the next unhealthy worker of the same pool may be restarted.
+    /// error of that check. A pool restarts only one unhealthy worker at a time. If this run was that worker and has
+    /// now ended for another reason, the next unhealthy worker gets its turn.
     pub fn ended(&mut self, number: Incarnation) -> Option<String> {
         self.failing.remove(&number);
         self.stopped.remove(&number).or_else(|| self.turns.remove(&number).and(None))
@@ -65,15 +66,17 @@ pub(super) struct TakenByOrphans {
 }
 
 impl TakenByOrphans {
-    /// Whether this run may start without a conflict over its path, ports or slots with a run that the cluster may have
-    /// replaced. Such an old run may always restart itself, because it already holds those resources.
+    /// Whether the given run may start now. It must wait if it needs a path, a port or node capacity that is held by an
+    /// orphan, which is an old run that the cluster may have replaced. An orphan itself may always restart, because it
+    /// already holds its resources.
     pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
         let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
         self.orphaned.contains(incarnation)
             || (spec.slots <= self.free_slots && !self.paths.contains(path) && has_its_ports())
     }
 
-    /// Checks with [`Self::admits`] whether the run may start now. If so, subtracts its slots from the free ones.
+    /// Whether the run may start now, without a conflict with old runs that the cluster may have replaced. If so, this
+    /// also subtracts the run's slots from the node's free capacity.
     pub fn admit(&mut self, wanted: &Wanted) -> bool {
         let is_admitted = self.admits(wanted);
         if is_admitted && !self.orphaned.contains(&wanted.incarnation) {
@@ -89,14 +92,15 @@ impl SessionRuns {
         self.slots = slots;
     }
 
-    /// Marks a run that is being stopped because the leader no longer lists it. New runs cannot use its path, ports and
-    /// slots until it has ended.
+    /// Marks a run that is being stopped because the leader no longer lists it. Until it has ended, new runs cannot use
+    /// its path, its ports or its share of the node's capacity.
     pub fn mark_orphaned(&mut self, number: Incarnation) {
         self.orphaned.insert(number);
     }
 
     /// Notes that the cluster has assigned the runs in `desired` to the current session. Returns the `stop_after`
-    /// limits to send to the guard: those that have changed, and those of runs that came from an older session.
+    /// limits (how long a run may continue without a lease renewal) that the guard must be sent. A limit is sent if it
+    /// has changed, or if its run came from an older session and must now follow this session's lease.
     pub fn confirm(&mut self, desired: &Desired) -> Vec<(Incarnation, StopLimit)> {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
         let mut limits = Vec::new();
@@ -206,8 +210,8 @@ impl SessionRuns {
         held.state = Local::Waiting;
         held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
         self.delayed.insert(incarnation);
-        // If the leader has not yet listed this node's runs under a current session, the cluster may have replaced this
-        // run. Mark it as orphaned, so that new runs wait for its path, ports and slots.
+        // `acted_on` is 0 if the leader has sent no list of runs since the last session ended. The cluster may then
+        // have replaced this run. Mark it as orphaned, which makes new runs wait if they need its resources.
         self.orphaned.extend((self.acted_on == 0).then_some(incarnation));
         let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
         restart.failure = held.restarts.failure.take();

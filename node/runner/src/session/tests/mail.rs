@@ -162,8 +162,8 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
         for hand in 3_000..3_004 {
             world.happens(with_reply(hand, 400 << 10)).await;
         }
-        // Of the four results of 400 KiB, the first is sent at once. The other three exceed the batch size of 1 MiB, so
-        // a second batch follows without waiting for a confirmation, with the two results that fit.
+        // The worker has returned four results of 400 KiB, and the first was sent alone at once. The other three are
+        // more than a full batch of 1 MiB, so the node does not wait for a confirmation. It sends the two that fit.
         for expected in [1, 2] {
             let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
             assert_eq!(batch.len(), expected);
