@@ -55,8 +55,10 @@ pub struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// Starts the task that waits for the worker on a socket. While `held_up` is true, the task does not read from the
-    /// worker, unless the worker is stopping.
+    /// Starts the task that waits for the worker to connect to `socket`, and then exchanges lines with it.
+    ///
+    /// `held_up` is true while too many results wait for the cluster to confirm them. The task then does not read from
+    /// the worker, unless the worker is stopping.
     pub fn open(
         socket: WorkerSocket,
         limits: WorkerLimits,
@@ -92,8 +94,8 @@ impl WorkerHandle {
         self.order(WorkerOrder::Deliver(deliveries));
     }
 
-    /// Sends the worker a `stop` line, and then reports [`RunReport::StopSent`]. That report passes on `most`, the
-    /// upper limit for the worker's grace period.
+    /// Asks the worker to stop, by sending it a `stop` line. [`RunReport::StopSent`] then tells the runner that this is
+    /// done. `most` is the longest time that the worker may take to exit. It is only passed on in that report.
     pub fn stop(&self, most: Option<Duration>) {
         self.order(WorkerOrder::Stop(most));
     }

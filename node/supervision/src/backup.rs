@@ -32,8 +32,9 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     cluster
 }
 
-/// Raises the next incarnation and message numbers of a state that is `seconds` out of date, because other voters may
-/// have used numbers since. A restore does the same, but only for the time since the backup was saved.
+/// Skips the incarnation and message numbers that the cluster may have used in the last `seconds`, so that none is used
+/// twice. This is needed if a cluster is recovered from the state of one voter, which may lag behind the lost voters by
+/// that long.
 pub fn skip_unseen_numbers(cluster: &mut Cluster, seconds: u64) {
     let head = &mut cluster.head;
     head.next_incarnation += seconds * restore::INCARNATIONS_A_SECOND;

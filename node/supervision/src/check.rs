@@ -18,8 +18,8 @@ pub const NEXT_STEP: Duration = crate::state::steps::NEXT_STEP;
 /// A blocked rolling update tries again after this time.
 pub const UPDATE_RETRY: Duration = crate::tree::rollouts::RECHECK;
 
-/// Returns a copy of the state in which every run on a drained node has tried to move. This bypasses the index that
-/// normally selects those runs, so tests can check that it misses none.
+/// Returns a copy of the state after an attempt to move every run off the drained nodes. Normally an index selects the
+/// runs that can move, and only those are tried. Tests use this copy to check that the index misses none.
 pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {
     let mut trial = cluster.clone();
     Transition::new(&mut trial, 0).try_every_move();

@@ -83,7 +83,8 @@ pub enum Command {
     },
     /// Advances cron schedules, and enqueues the scheduled messages that are due by the wall clock of the stamp.
     SendDue {
-        /// For each cron schedule that is due, its old and new position in time, as the leader has computed them.
+        /// The cron schedules to advance. For each, the leader has computed up to which time it is now handled, and
+        /// when it is due next.
         steps: Vec<ScheduleStep>,
         /// Whether a voter has no memory for further messages. Every mailbox then counts as full.
         is_memory_short: bool,
@@ -100,7 +101,10 @@ pub enum Command {
         enforces: Option<Arc<Enforcement>>,
     },
     /// Restarts the `stop_after` countdown of each run on a silent node. When that countdown ends, the run counts as
-    /// stopped. A new leader proposes this before any other command, and no timer fires before it is applied.
+    /// stopped and is replaced.
+    ///
+    /// The cluster's clock may jump at a change of leader, which could end a countdown too early. So a new leader
+    /// proposes this before any other command, and no timer fires before it is applied.
     RestartCountdowns,
 }
 
@@ -111,14 +115,14 @@ pub enum EndProof {
     Obituary(String),
     /// The lease and its safety margin have passed. The guard kills the children before the lease ends.
     Lease,
-    /// Like [`Self::Lease`], but also says that the lease was not renewed for at least this long. It needs version 7 of
-    /// the state machine.
+    /// The lease has expired, so the guard has killed the children. The value is how long the node has at least failed
+    /// to renew the lease. This variant needs version 7 of the state machine, and older ones use [`Self::Lease`].
     Silence(Duration),
 }
 
 impl EndProof {
-    /// Builds the proof that a lease of the length `lease` has expired. It omits the length if version `rules` of the
-    /// state machine cannot read it.
+    /// Builds the evidence that a session's children have stopped because its lease has expired. It includes `lease`,
+    /// the length of the lease, unless version `rules` of the state machine is too old to read that.
     pub fn of_lease(lease: Duration, rules: u32) -> Self {
         if rules >= added::TIMED_SILENCE.since { Self::Silence(lease) } else { Self::Lease }
     }
@@ -174,8 +178,8 @@ pub struct Event {
     /// The author of the request that caused the event.
     #[serde(default, with = "added::EventAuthor")]
     pub by: Option<Arc<str>>,
-    /// Whether the event comes from a request but is of a frequent kind, such as scaling. When old events are dropped,
-    /// routine ones never push out the events of other requests.
+    /// Whether the event comes from a frequent kind of request, such as scaling. The cluster keeps only a limited
+    /// number of events, and these routine ones never push out the events of other requests.
     #[serde(default, with = "added::EventIsRoutine")]
     pub is_routine: bool,
     /// The values from which the text of the event is formatted when it is read.

@@ -101,9 +101,11 @@ impl VoterLink {
 
     /// Waits until the current detour, a route through another voter, is broken, and returns a working one.
     ///
-    /// QUIC acknowledgements cover only the first hop, so this tests the whole route. After a lease renewal, it opens a
-    /// stream on the current detour, and a little later tries all detours. If another one opens first, that one is
-    /// returned. Few renewals go to a Raft follower, so its route is rarely tested.
+    /// QUIC cannot detect a broken detour, because its acknowledgements cover only the hop to the relaying voter. So
+    /// this tests the whole route after a lease renewal, by opening a stream on it. If that is slow or fails, all
+    /// detours are tried, and the first on which a stream opens is chosen.
+    ///
+    /// Few renewals go to a Raft follower, so the route to a follower is rarely tested.
     async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
         loop {
             sleep(self.dial / 4).await;

@@ -23,8 +23,9 @@ use crate::messages::{KillReason, Remains};
 
 /// Lines are written together up to this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// The number of recently finished messages whose ids are remembered, so that a late line about one is not an error.
-/// One line of a worker may finish this many, and a worker usually handles fewer at once.
+/// The node remembers the ids of this many messages that a worker has finished most recently. If the worker mentions
+/// such an id again, for example in a late progress report, that is not an error. The number is large enough for the
+/// biggest batch that a worker may finish at once.
 const SETTLED_KNOWN: usize = 1_000;
 /// For a fast worker, the node buffers messages beyond the worker's prefetch. A message that has been in this buffer
 /// for this long goes back to the mailbox, so that other workers can take it. That is 20 times the expected wait.
@@ -275,8 +276,10 @@ impl WorkerState {
         [unready.map(|began| began + READY_WITHIN), hung, idle].into_iter().flatten().min()
     }
 
-    /// Checks all timeouts. It returns messages that have waited too long to the mailbox, and decides whether to kill
-    /// the worker. The caller must first handle all lines that arrived before `now`.
+    /// Checks all timeouts of the worker. Messages that have waited too long on this node go back to the mailbox, and a
+    /// worker that is hung or not ready in time is marked to be killed.
+    ///
+    /// First handle all lines that the worker has sent before `now`, or a result that came in time would be missed.
     pub fn check_timeouts(&mut self, now: Instant, outputs: &mut Outputs) {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
@@ -391,8 +394,11 @@ impl WorkerState {
         }
     }
 
-    /// The time at which a busy worker counts as stalled, because it has reported no result while the node holds back
-    /// messages for it. It is `None` if the worker's `DeliveryWindow` holds back none.
+    /// The time at which a busy worker counts as stalled, unless it reports a result first. The messages that the node
+    /// holds back for it then return to the mailbox.
+    ///
+    /// The node holds messages back if it lets a slow worker in a pool have fewer than its prefetch. If no message is
+    /// held back, this is `None`.
     fn stalls_at(&self) -> Option<Instant> {
         let is_held_back = self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
         let (_, since, _) = self.waiting.get(self.free_capacity()).filter(|_| is_held_back)?;

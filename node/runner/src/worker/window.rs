@@ -62,13 +62,14 @@ enum Phase {
 
 #[derive(Debug, Clone, Copy)]
 enum ConcurrencyTrial {
-    /// No test of the worker's concurrency is under way. The next begins after this much more time in
-    /// [`Phase::BusyWithBacklog`].
+    /// The node is not testing now whether the worker can handle two messages at once. The next test begins once the
+    /// worker has been busy for this much longer while further messages wait for it.
     After(Duration),
     /// The busy worker may get a second message until this time, to test whether it starts both.
     Open(Instant),
-    /// The worker has got a second message as a test. The test lasts for this many more results, so that a worker that
-    /// handles batches also gets the chance to start two together.
+    /// The busy worker has got a second message, to test whether it handles two at once. The test lasts until the
+    /// worker has reported this many more results. A worker that handles batches thus gets the chance to start two
+    /// messages together in its next batch.
     Running(usize),
 }
 
@@ -93,8 +94,9 @@ impl DeliveryWindow {
         self.concurrency.saturating_add(self.spare.max(may_start_more.into()))
     }
 
-    /// The time at which the worker may be allowed more messages just because time has passed. Call [`Self::update`]
-    /// then.
+    /// The next time at which the worker's message limit may rise although nothing else has happened. For example, a
+    /// worker that starts none of its messages for a while gets more, because it may be waiting for a full batch. Call
+    /// [`Self::update`] at that time.
     pub fn deadline(&self) -> Option<Instant> {
         match (self.phase, self.trial) {
             (Phase::NothingStarted, _) if self.spare < usize::MAX => Some(self.since + BATCH_AFTER),

@@ -52,7 +52,8 @@ impl Transition<'_> {
         let has_classes = self.cluster.follows(RULES_7);
         self.edit_events(first, |event| {
             // One request can start thousands of supervisors, or end thousands of children that were started on demand.
-            // Mark those events as routine, so that they do not push out the record of other requests.
+            // The cluster keeps only a limited number of events. So mark these as routine, which keeps them from
+            // pushing out the events of other requests.
             let is_effect = matches!(event.kind, EventKind::SupervisorStarted | EventKind::ChildGone);
             event.by = Some(by.clone());
             event.is_routine = has_classes && (is_routine || is_effect);
@@ -141,8 +142,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether programs request this kind of change in large numbers, as they do with scaling. Its events are then marked
-/// as routine, so that they do not push out the events of rarer requests.
+/// Whether programs request this kind of change in large numbers, as they do with scaling. The cluster keeps only a
+/// limited number of events, and those of such a routine change must not push out those of rarer requests.
 fn is_routine(cluster: &Cluster, change: &Change) -> bool {
     let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
     match change.operation() {

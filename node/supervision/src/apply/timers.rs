@@ -112,8 +112,8 @@ impl Wakeup {
             Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
             Self::Task(root) => records.tasks.remove(root),
             Self::Turn(pool) => cluster.end_rest(pool),
-            // Clear both timers of this path, that of its rolling update and that of its wait for a dependency. Either
-            // wakeup handles both, and sets them again.
+            // A member can have one timer for its rolling update, and one for its wait for a dependency. Clear both,
+            // because either timer triggers the same check, which handles both and sets them again if needed.
             Self::Update(path) | Self::Dependency(path) => {
                 records.rollouts.set_timer(path, None);
                 records.dependency_waits.stop_timer(path);
@@ -131,7 +131,8 @@ impl Wakeup {
             Self::Turn(pool) => {
                 change.count_work(CHILD);
                 change.agenda.add(FollowUp::OfferTurn(pool.clone()));
-                // A rolling update of the pool may also have waited for this timer.
+                // This timer means that the pool may stop its next worker. A rolling update of the pool may be waiting
+                // for that too, so let it continue.
                 if let Some((worker, _)) = entries_within(change.cluster.rollouts.processes(), pool).next() {
                     change.agenda.add(FollowUp::AdvanceWaits(worker.clone()));
                 }

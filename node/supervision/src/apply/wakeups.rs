@@ -16,8 +16,8 @@ use crate::state::deferred::SessionTeardown;
 
 /// A reason to wake up.
 pub(super) enum Wakeup {
-    /// The children that wait for a node are tried again, because a pause in placement or the retry delay of large
-    /// groups is over.
+    /// Placement tries again to find nodes for the waiting children. It had put this off, either for all of them or
+    /// only for large groups that did not fit.
     Placement,
     /// The start delay of this member is over, its job times out, or its run on a silent node now counts as ended.
     Member(Path),

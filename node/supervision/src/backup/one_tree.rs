@@ -123,8 +123,10 @@ fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: Bac
     with_parts(staged, parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part))).ok()
 }
 
-/// Whether this record of a backup is needed to restore the tree at `root`. The saved members are not restored
-/// themselves, but removing the workers from the saved mailboxes needs them.
+/// Whether this record of a backup is needed to restore the tree at `root`.
+///
+/// The records of the tree's members count as needed, although the members are created anew from the spec. The restore
+/// reads them when it removes the old workers from the saved mailboxes.
 fn belongs_to(part: &Part, root: &Path) -> bool {
     match part {
         Part::Tree(name, _) => *name == root.tree(),

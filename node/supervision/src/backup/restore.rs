@@ -22,8 +22,10 @@ use crate::state::transition::Transition;
 /// An unfinished restore is dropped after its client has sent nothing for this long, to free its memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 /// A restore skips this many incarnation numbers for each second of the backup's age, because the old cluster may have
-/// kept using numbers. The next constant does the same for message numbers. Both rates are far above what a cluster
-/// sustains, but low enough that JSON readers still get exact numbers.
+/// used further numbers after the backup. `MESSAGES_A_SECOND` does the same for message numbers.
+///
+/// Both rates are far above what a cluster sustains. They are still low enough to keep the numbers below 2^53, above
+/// which many JSON parsers lose precision.
 pub(super) const INCARNATIONS_A_SECOND: u64 = 1_000;
 pub(super) const MESSAGES_A_SECOND: u64 = 1_000_000;
 /// A safety margin of eleven days for wrong clocks. It is added to the age of a backup when a restore computes how many
@@ -143,7 +145,8 @@ fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
 /// to the old cluster's clock. The timestamps of sessions and clients move along, so that they keep their age.
 fn advance_time(own: &mut Cluster, to: Duration) {
     let Some(behind) = to.checked_sub(own.head.now) else { return };
-    // Jump by whole seconds, because the times of clients are rounded to seconds.
+    // Move the cluster's clock forward by a whole number of seconds. The same amount is added below to the time of each
+    // client's last request, which is stored in whole seconds and must stay so.
     let jump = Duration::from_secs(behind.as_secs() + 1);
     own.head.now += jump;
     for (name, mut node) in take(&mut own.nodes) {

@@ -37,8 +37,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
             };
             let code = if let ExitHow::Code(code) = exit.how { Some(code) } else { None };
             let signal = if let ExitHow::Signal(signal) = exit.how { Some(signal) } else { None };
-            // The exit status of an unhealthy run is only its reaction to the stop signal, so no `on_exit` rule may
-            // match it.
+            // Pando has stopped an unhealthy run itself, so the exit code or signal only shows how the run reacted to
+            // that. Leave both out, so that no `on_exit` rule matches them.
             if class == CauseClass::Unhealthy { (None, None, stderr) } else { (code, signal, stderr) }
         }
     };
@@ -63,8 +63,10 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
 }
 
 /// Whether a child exited only because its node is shutting down, and so must not count as crashed. A service manager
-/// such as systemd may send the stop signal to the node and all its children at once. If the node knows that this has
-/// happened, it reports any exit as a stop itself.
+/// such as systemd may send the stop signal to the node and all its children at once.
+///
+/// This function guesses that from the exit status. It is needed only if the node has not noticed the shared signal,
+/// because otherwise the node already reports the exit as a stop.
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
     let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
     let Some(process) = leaves.then(|| cluster.process(path)).flatten() else { return false };

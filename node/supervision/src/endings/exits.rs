@@ -212,8 +212,9 @@ impl Transition<'_> {
         if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
-        // If the child's group is restarting, the group must wait out the rest of the child's start delay. Set that
-        // first, because marking the child as down lets the group's restart continue.
+        // The run may have ended before its start delay, such as a backoff, was over. If the child's group is
+        // restarting, make the group wait for the rest of that delay. Do so before the child is marked as down below,
+        // because that lets the group's restart continue at once.
         self.delay_group(path, owed(&self.cluster, run).max(start_delay));
         if is_taken_down(&self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
@@ -231,10 +232,11 @@ impl Transition<'_> {
         }
     }
 
-    /// Reserves slots on the old node for a child that restarts with its group, unless that node failed to start it.
+    /// Keeps a child's slots reserved on its old node while its group restarts, so that it can start there again.
+    /// Nothing is reserved if that node has just failed to start the child.
     ///
-    /// If the old node is drained, the reservation is only a fallback in case no other node fits. That fallback is made
-    /// even after a failed start, and also if the child's supervisor is stopping and may start again.
+    /// A drained node is a special case, because the child returns there only if no other node has room. Its slots are
+    /// reserved even after a failed start, and also while the child's supervisor is stopping and may start again.
     fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
@@ -280,16 +282,18 @@ impl Transition<'_> {
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
                 let owed = owed(&self.cluster, run).max(start_delay);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
-                // Drop a temporary child's reservation on a drained node. If the child returned there, the drain would
-                // stop it again, over and over.
+                // Slots may be reserved for this child on a drained node, so that it can start there again if no other
+                // node has room. Release them if the child is temporary, because the drain would stop it there again,
+                // over and over.
                 if self.cluster.follows(RULES_5)
                     && is_temporary(&self.cluster, path)
                     && has_drained_reservation(&self.cluster, path)
                 {
                     self.release_reservation(path);
                 }
-                // Also drop the reservations that the other temporary members of its group have on drained nodes.
-                // Otherwise those members could return there, and this child would be placed with them.
+                // Other temporary members of this child's group may have slots reserved on a drained node, to start
+                // there again if no other node has room. Release those slots. Otherwise this child could be placed on
+                // the drained node together with those members, and the drain would stop it again.
                 if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
                     temporary_drained_reservations(&self.cluster, path)
                         .iter()

@@ -89,9 +89,9 @@ impl Transition<'_> {
             self.note_failure(path, occasion.time, message);
         }
         if let Some(why) = unwanted {
-            // A group restart may be under way although a new spec has since changed the supervisor's strategy.
-            // `stay_down` can then mark the job as finished. Undo that below unless the job has succeeded, so that it
-            // runs again.
+            // The job may be stopped by a restart of its group. If a new spec has changed the supervisor's strategy
+            // since that restart began, `stay_down` can wrongly mark the job as finished. Note here whether the job
+            // still has to run, so that the mark can be undone below.
             let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
             self.stay_down(path, run, cause, &why, start_delay);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {

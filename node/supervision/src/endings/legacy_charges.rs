@@ -70,8 +70,9 @@ impl Transition<'_> {
         member.rate.count(now);
         let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
         let (paid, cause) = match self.charge_own(path, cause) {
-            // This late charge exhausts the budget of a worker that fails without escalating. The worker has already
-            // restarted, so let it run. Keep its budget exhausted, so that it fails if it crashes again soon.
+            // The charge for this earlier crash exhausts the worker's own budget. The worker is configured to fail
+            // alone then, without escalating. But it has restarted since the crash, so let it run. Leave its budget
+            // used up, so that it fails if it crashes again soon.
             OwnCharge::Passed(..) if let Some(full) = isolated => {
                 self.process(path).window = full;
                 (Ok("its own budget, which is spent".into()), cause.clone())

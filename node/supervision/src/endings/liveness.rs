@@ -85,11 +85,12 @@ impl Transition<'_> {
         }
     }
 
-    /// Removes an ended run from its pool's queue of unhealthy workers that wait for a restart.
+    /// Updates a pool after the run of one of its workers has ended. A pool restarts its unhealthy workers one at a
+    /// time, and the others wait in a queue. If this run was in that queue, it is removed.
     ///
-    /// If the run was itself such a restart and never became ready, the next worker in the queue may restart now. The
-    /// exception is a pool whose workers all fail their liveness check, because a shared dependency is then the likely
-    /// cause.
+    /// If this run was the replacement of an unhealthy one and ended before it became ready, the pool stops waiting for
+    /// it and may restart the next worker. It keeps waiting if all its workers fail their liveness check, because a
+    /// shared dependency is then the likely cause.
     pub(crate) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
             && let Some((pool, index)) = place_in_pool(&self.cluster, path)

@@ -39,8 +39,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Updates a child's count of uncharged restarts, if it restarts after `run` and no budget was charged for that.
-    /// `charged` is its number of charged restarts before the run ended, so a higher number now shows a charge.
+    /// Counts a restart of the child as free, if the child starts again after `run` and no restart budget was charged
+    /// for that. `charged` is the child's number of charged restarts from before the run ended. If that number has
+    /// grown since, this restart was charged.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
         let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else { return };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));

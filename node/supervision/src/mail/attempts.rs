@@ -125,8 +125,9 @@ impl Mail<'_> {
         mailbox.move_to(number, state);
     }
 
-    /// Moves a message to the queue that matches its current state. Unlike `put_back_until`, this does not mark the
-    /// message as delivered, so its next delivery need not count as a redelivery.
+    /// Puts a message into the right queue of its mailbox, where it waits until the time `until` if one is given.
+    /// Unlike `put_back_until`, this does not mark the message as delivered. So a message that no worker has seen yet
+    /// is not flagged as a redelivery later.
     pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
         let Some(message) = self.mailbox(path).messages.get(number) else { return };
         let was_delivered = message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered);
@@ -138,8 +139,9 @@ impl Mail<'_> {
 }
 
 impl FailureRecord {
-    /// Drops one stored attempt if the message's list of attempts is full. The first few and the newest attempts stay,
-    /// both of those since the last redrive and of the whole list.
+    /// Drops one record from the middle of a message's list of attempts if that list is full. The first few and the
+    /// newest records stay. The attempts since the last redrive have a limit of their own, so their first few and
+    /// newest records stay too.
     fn make_room(&mut self) {
         let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);
         let dispensable = if self.attempts.len() - begin >= LIFE_KEPT {

@@ -54,8 +54,8 @@ pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Dur
 struct Chooser<'m> {
     mailbox: &'m Mailbox,
     now: Duration,
-    /// The nodes that get no messages now. On each, a message that may kill nodes runs alone, or will once the node
-    /// holds no other.
+    /// The nodes that get no new messages now, because each is set aside to test whether one message kills nodes. That
+    /// message already runs alone there, or will as soon as the node has finished its other messages.
     closed_nodes: BTreeSet<&'m NodeName>,
     /// A worker that gets no new messages, so that it becomes idle and can retry messages that may have caused a crash.
     reserved: Option<&'m Path>,
@@ -76,8 +76,9 @@ impl<'m> Chooser<'m> {
     /// Whether a worker may get a message that has been tried before.
     fn may_retry(&self, worker: &Worker, number: u64) -> bool {
         let is_last = self.mailbox.is_last_attempt(number);
-        // A worker that has failed since its last success gets untried messages first, because they show better whether
-        // the worker is at fault. It also gets no message's last attempt while a healthy worker exists.
+        // A worker that has failed since its last success may be broken. It gets no retry while untried messages wait,
+        // because a failure on those shows better that the worker is at fault. While a healthy worker exists, it also
+        // gets no message that one more failure would make a dead letter.
         let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
         let is_held_back = worker.setbacks.is_some() && must_wait;
         !is_held_back && !self.is_too_early(worker, number)
@@ -87,8 +88,9 @@ impl<'m> Chooser<'m> {
         worker.is_sick() && self.now < self.mailbox.next_last_attempt && self.mailbox.is_last_attempt(number)
     }
 
-    /// Chooses a node on which a message that may have killed nodes can run alone, so that a further loss proves its
-    /// guilt. While other messages wait, only one such test runs at a time, so that the other nodes can handle them.
+    /// Chooses a node on which to test a message that is suspected of killing nodes. The message runs alone there, so
+    /// it is to blame if that node is lost too. While other messages wait, only one such test runs at a time, so that
+    /// the remaining nodes can handle those messages.
     fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
         let (mailbox, Queues { fresh, again, risky, suspects, culprits, .. }) = (self.mailbox, &self.mailbox.queues);
         let number = risky.first()?;
@@ -111,8 +113,9 @@ impl<'m> Chooser<'m> {
         Some(Choice::one(number, worker.clone(), Company::NoneOnNode))
     }
 
-    /// Chooses the message with the fewest attempts for a sick worker. Among untried messages it takes the newest. The
-    /// oldest may be a series of bad messages, on which even a recovered worker would keep failing.
+    /// Chooses a message for a sick worker, which is one that keeps failing. The message should succeed if the worker
+    /// has recovered, so it is the one with the fewest attempts. Among untried messages the newest is taken, because
+    /// the oldest ones may be a series of bad messages that caused the failures.
     fn for_sick_worker(&self) -> Option<Choice> {
         let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
             (self.mailbox, &self.mailbox.queues);
@@ -167,8 +170,11 @@ impl<'m> Chooser<'m> {
         Some(Choice { first: round.remove(0), more: round, worker: path.clone(), company: Company::Suspects })
     }
 
-    /// Chooses an idle worker to retry a message that has crashed a worker by itself, and so must run alone. If none is
-    /// idle, one worker gets no new messages until it is. No worker is emptied while another already runs such retries.
+    /// Chooses an idle worker to retry a message that has been blamed for a crash. The worker must hold no other
+    /// message, so that a further crash has a clear cause.
+    ///
+    /// If no worker is idle, one gets no new messages until it has finished those that it holds. That is skipped if
+    /// another worker is already busy with such a retry.
     fn culprit(&mut self) -> Option<Choice> {
         let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
         let (first, worker) = self.for_retry(number).next()?;
@@ -194,11 +200,12 @@ impl<'m> Chooser<'m> {
         emptiest.filter(|(_, worker)| !worker.is_sick() && !has_enough(mailbox, worker))
     }
 
-    /// Chooses the oldest message. If that is a retry which no worker may take now, newer messages overtake it.
+    /// Chooses the oldest waiting message and a worker for it. If that message is a retry which no worker may take now,
+    /// newer messages overtake it.
     ///
-    /// Nodes buffer messages beyond a worker's prefetch, but a retry goes only to a worker that is below its prefetch.
-    /// So these buffers are not refilled while a retry waits. Otherwise a backlog would keep every worker at its
-    /// prefetch, and the retry would wait until the backlog ends.
+    /// A retry goes only to a worker that holds fewer messages than its prefetch. Untried messages may normally exceed
+    /// the prefetch, and are then buffered on the worker's node. That is suspended while a retry waits. Otherwise a
+    /// backlog would keep every worker at its prefetch, and the retry would wait until the backlog ends.
     fn usual(&self) -> Option<Choice> {
         let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {

@@ -71,8 +71,9 @@ impl Mail<'_> {
         let ended = mailbox.worker(worker, |worker| worker.run.take_if(|known| known.incarnation == run.incarnation));
         let Some(ended) = ended else { return Blame::default() };
         let is_recycled = class == Some(CauseClass::Normal) && ended.has_handled;
-        // Decide whether the messages that the worker had received but not started may have caused its end. If it had
-        // started none, they count only after a crash or a hang.
+        // Decide whether the messages that the worker had received but not started may have caused its end. They are
+        // not suspected if Pando stopped the worker or an `on_exit` rule explains the exit. If the worker had started
+        // no message at all, they are suspected only after a crash or a hang.
         let has_crashed = !is_recycled && class != Some(CauseClass::ReaperLost);
         let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) { unstarted } else { &[] };
         let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
@@ -100,12 +101,13 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(at);
         if was_searching || mailbox.searcher.is_none() {
-            // Let this worker retry the messages that it crashed on. Its next run starts without messages, so no other
-            // worker has to be emptied for that.
+            // The messages of this crash must be retried on a worker that holds nothing else. Choose the crashed worker
+            // for that, because its next run starts empty. Any other worker would first have to finish its messages.
             mailbox.searcher = Some(worker.clone());
         }
-        // The worker exited normally while it held one message. It does not report which messages it starts, so it may
-        // never have begun this one. Retry the message alone and uncharged, which shows whether it ends workers.
+        // The worker exited normally while it held one message. This worker does not report which messages it starts,
+        // so it may never have begun this one. Charge no attempt, and retry the message on a worker that holds no
+        // other. That shows whether the message makes workers exit.
         if let [held] = suspects.as_slice()
             && is_recycled
             && !ended.readiness.starts
@@ -163,8 +165,9 @@ impl Mail<'_> {
             1 => (Payer::Message, Suspicion::Culprit),
             count => (Payer::OneOfSeveral, Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX))),
         };
-        // A worker becomes sick after it fails on `suspect_after` different messages. Record this crash under the
-        // oldest message only. Further crashes on smaller batches with the same oldest message then do not count again.
+        // A worker becomes sick after it fails on `suspect_after` different messages. Count this crash as a failure on
+        // just one message, the oldest of the batch. The batch is then retried in ever smaller halves, and a crash on a
+        // half with the same oldest message does not count a second time.
         if let Some(oldest) = messages.iter().min() {
             let failure_record =
                 self.mailbox(at).messages.get(*oldest).and_then(|message| message.failure_record.as_ref());
@@ -209,8 +212,9 @@ impl Mail<'_> {
         }
     }
 
-    /// If a worker was kept without messages after a crash and has died anyway, blames the worker for that crash and
-    /// releases the messages uncharged. Its next run is kept without messages too.
+    /// Handles a worker that died while it was given no messages, as a test after an earlier crash. This shows that the
+    /// worker crashes by itself. So the messages that it held in the earlier crash return to the queue uncharged. The
+    /// test is repeated with the worker's next run.
     fn fail_quiet(&mut self, at: &Path, worker: &Path) {
         let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
         self.release(at, quiet, Payer::Worker);
@@ -231,8 +235,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Clears `Mailbox::searcher`, the worker that retries the messages of a crash in halves, once it has none left to
-    /// retry. The next worker that crashes can then take that role.
+    /// After a crash on several messages, one worker (`Mailbox::searcher`) retries them in halves to find the one at
+    /// fault. This releases that worker from the task once no such message is left. The next worker that crashes can
+    /// then take it on.
     pub(super) fn end_search_if_over(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| mailbox.queues.suspects.is_empty()) else {
             return;

@@ -20,9 +20,9 @@ impl Mail<'_> {
     pub(super) fn put_schedules(&mut self, mailbox: &Path, specs: &[ScheduleSpec]) {
         let timetable = &mut self.cluster.timetable;
         let mut old: BTreeMap<_, _> = timetable.of(mailbox).map(|(id, one)| (id.clone(), one.clone())).collect();
-        // A new schedule starts after the latest time that any old one has handled. An earlier leader with a faster
-        // clock may have fired times that this leader has not reached yet, and an edited schedule must not fire them
-        // again.
+        // A new schedule starts only after the latest time that any old schedule of this mailbox has handled. That time
+        // can be in the future if an earlier leader's clock was ahead. An edited schedule counts as new, and would
+        // otherwise send the messages for those times a second time.
         let handled = old.values().map(|one| one.position.handled).fold(self.wall, u64::max);
         let mut twins = BTreeMap::new();
         for spec in specs {

@@ -28,8 +28,9 @@ impl Mail<'_> {
         };
         let stores_state = matches!(effects.state, StateChange::Replace(_));
         let targets: BTreeSet<_> = follow_ups.iter().map(|(to, ..)| to).chain(stores_state.then_some(at)).collect();
-        // Note the sizes of the affected mailboxes, to see later whether this result made them grow. Add the reply in
-        // advance so that it does not count as growth, because a stored reply expires by itself.
+        // Note the sizes of the mailboxes that this result writes to. They are compared afterwards, because a result
+        // that makes a full mailbox grow can pause further deliveries. The stored reply expires by itself and must not
+        // count as growth, so add its size in advance.
         let reply = effects.reply.as_ref().map_or(0, |reply| reply.len() as u64);
         let size = |to: &Path| (to.clone(), Size::of(self.cluster, at, to).plus(reply));
         let sizes: Vec<_> = targets.into_iter().map(size).collect();

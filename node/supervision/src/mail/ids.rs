@@ -16,8 +16,9 @@ use crate::versions::RULES_4;
 /// All mailboxes share one sequence of message numbers. Each mailbox reserves blocks of this size, because consecutive
 /// numbers take less memory.
 const BLOCK: u64 = 1_000;
-/// A message number that no mailbox is assumed to have reached, as that would take half a year at full speed. Numbering
-/// continues from here if the numbers of removed mailboxes are unknown.
+/// A message number that is assumed to be higher than any in use, because a mailbox would need half a year at full
+/// speed to reach it. Old versions did not remember which numbers a removed mailbox had used. After an upgrade from
+/// such a version, numbering may continue from here so that no number is used twice.
 const NEVER_REACHED: u64 = 1_000_000_000_000;
 
 impl Mail<'_> {

@@ -117,8 +117,11 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Begins to delete the states of all keys, in batches. It does nothing if there are no states. That keeps
-    /// `Chore::DeleteStates` out of clusters with older voters, which store no states and could not decode it.
+    /// Begins to delete the states of all keys, in batches. It does nothing if there are no states.
+    ///
+    /// That check matters during an upgrade. A running deletion is stored in the replicated state as
+    /// `Chore::DeleteStates`, which older voters cannot decode. A cluster with such voters has no states, so it never
+    /// stores that value.
     pub(super) fn sweep_states(&mut self) {
         if !self.keys.states.is_empty() {
             self.begin_sweep(Chore::DeleteStates);

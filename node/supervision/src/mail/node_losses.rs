@@ -17,11 +17,13 @@ use super::context::Mail;
 use super::{Delivery, Payer};
 use crate::versions::RULES_7;
 
-/// A node loss is blamed only on the first `prefetch` messages of each worker, plus this many. The margin covers
-/// messages that the worker had finished, but whose results were lost with the node.
+/// If a node is lost, only the first `prefetch` messages of each worker, plus this many, are suspected of having killed
+/// it. The margin is needed because the worker may have finished some messages and moved on to later ones, and those
+/// results were lost with the node.
 ///
-/// The node of a fast worker buffers many more. Each blamed message may have to be retried alone on a node, which would
-/// take seconds for a whole buffer. Any unrelated node loss during such a retry would make a dead letter.
+/// The node may have buffered many more messages for a fast worker, but suspecting them all would be costly. Each
+/// suspected message may have to be retried alone on a node, which would take seconds in total. And an unrelated node
+/// loss during such a retry would make a harmless message a dead letter.
 pub(super) const UNREPORTED: u32 = 64;
 /// A message from a lost node waits this long before it goes to another node. The nodes of one outage do not fail at
 /// the same instant, and the message should not be blamed twice for one outage.
@@ -65,9 +67,10 @@ impl Mail<'_> {
         }
     }
 
-    /// Whether the worker's node must first prove that it is alive, by returning an empty delivery (a probe). That is
-    /// required for a message that is suspected of node losses, unless the node is older than version 7 and cannot
-    /// answer.
+    /// Whether this message must wait until the worker's node has shown that it is alive, by returning an empty
+    /// delivery (a probe). That is required for a message that is suspected of killing nodes, so that it is not blamed
+    /// for a node that was dead already. Nodes older than version 7 of the state machine cannot answer, and get no
+    /// probe.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
         let failure_record =
             self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
@@ -91,8 +94,9 @@ impl Mail<'_> {
         self.hand_over(at, *number, worker, false).is_some()
     }
 
-    /// Call this when a message leaves its worker. Returns whether the message ran alone on its node, as a test of
-    /// whether it kills nodes. If so, the mailboxes that wait for a node for such a test try again.
+    /// Returns whether a message that is leaving its worker ran alone on the node, as a test of whether it kills nodes.
+    /// If so, that node is free for another test, and the mailboxes that wait to test a message of their own try to
+    /// deliver again.
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
         let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {

@@ -11,9 +11,9 @@ use pando_protocol::mail::MAX_MAIL_BYTES;
 use super::context::Mail;
 use crate::state::cluster::Cluster;
 
-/// A mailbox pauses while its workers' results have filled a mailbox to over twice its capacity, and checks at this
-/// interval whether there is room again. The full mailbox has a long backlog, so this delay leaves none of its workers
-/// idle.
+/// How often a paused mailbox checks whether it may deliver again. It pauses if its workers have filled a target
+/// mailbox, for example with follow-up messages, to over twice its capacity. The target then has a long backlog, so its
+/// own workers do not run out of messages during this interval.
 pub(super) const CHECK_TARGETS_EVERY: Duration = Duration::from_millis(250);
 
 /// The combined size of a worker's own mailbox and a mailbox that the worker's result writes to.
@@ -66,12 +66,14 @@ impl Excess {
 }
 
 impl Mail<'_> {
-    /// Pauses the deliveries of the mailbox `at` if one of its results has left the mailbox `target` above twice its
-    /// capacity. `before` is the combined size of both before that result.
+    /// Pauses the deliveries of the mailbox `at` if one of its workers has just written to the mailbox `target`, and
+    /// `target` now holds over twice its capacity. `before` is the combined size of both mailboxes before that write.
     ///
-    /// If `target` is `at` itself, or is paused until `at` has room, the pause would be a deadlock that only an
-    /// operator could end. In that case `at` pauses only if the result has increased the combined size. The same holds
-    /// for the byte limit of the whole cluster.
+    /// `target` may be `at` itself, or may be paused until `at` has room. Neither could then shrink during the pause,
+    /// and an operator would have to end the deadlock. So in that case `at` pauses only if the combined size has grown.
+    ///
+    /// Likewise, if all mailboxes together hold over twice the cluster's byte limit, `at` pauses only if that size has
+    /// grown.
     pub(super) fn pause_if_overfull(&mut self, at: &Path, target: Path, before: Size) {
         let mut excess = Excess::of(self.cluster, &target);
         if !excess.any() {

@@ -24,8 +24,9 @@ impl Mailbox {
         let reply = StoredReply { to, reply };
         self.bytes += reply.weight();
         self.replied.insert(number, now);
-        // Replies are stored by time and message number. A message that dies, is redriven and ends again at the same
-        // time has two, so the new reply replaces the earlier one.
+        // Replies are stored by cluster time and message number. Both can be the same for two replies, if a message
+        // becomes a dead letter, is redriven and ends again before the clock advances. The new reply then replaces the
+        // earlier one, whose bytes must be subtracted.
         if let Some(former) = self.replies.insert((now, number), Arc::new(reply)) {
             self.bytes -= former.weight();
         }

@@ -15,8 +15,8 @@ use crate::command::EventKind;
 use crate::state::steps::CHILD;
 use crate::state::text::first_few;
 
-/// The cost of enqueuing one scheduled message, in the units that limit the work of one command. The message leaves two
-/// maps and enters the queue.
+/// One command may do only a limited amount of work. Enqueuing a scheduled message counts as this many units of it,
+/// because the message is removed from two maps and added to the queue.
 const RELEASE: usize = 3;
 
 impl Mail<'_> {
@@ -103,8 +103,11 @@ impl Mailbox {
         }
     }
 
-    /// Begins to apply `chore` to all scheduled messages, in batches. It does nothing if there are none. That keeps
-    /// this `Chore` out of clusters with older voters, which have no scheduled messages and could not decode it.
+    /// Begins to apply the bulk operation `chore` to all scheduled messages, in batches. It does nothing if there are
+    /// none.
+    ///
+    /// That check matters during an upgrade. A running operation is stored in the replicated state, and older voters
+    /// cannot decode this kind. A cluster with such voters has no scheduled messages, so it never stores one.
     pub(super) fn sweep_scheduled(&mut self, chore: Chore) {
         if self.scheduled.count() > 0 {
             self.begin_sweep(chore);

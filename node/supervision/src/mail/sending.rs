@@ -80,8 +80,9 @@ impl Mail<'_> {
         let due = due.filter(|_| accepted > 0);
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
-        // For an id that occurs twice in this request, `sort_out` has assumed that the new numbers follow the mailbox's
-        // last one. They really begin at `first`, so shift the number of the duplicate.
+        // If an id occurs twice in this request, the second message is a duplicate and is reported with the number of
+        // the first. `sort_out` has predicted that number, assuming that new numbers continue from the mailbox's last
+        // one. They really begin at `first`, so correct the prediction.
         known
             .iter_mut()
             .filter(|one| one.number > mailbox.named)

@@ -17,8 +17,8 @@ use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
 
-/// The sick workers of a mailbox together get at most one message per interval that is on its last attempt. This limits
-/// how many dead letters an outage causes.
+/// A message on its last attempt becomes a dead letter if it fails again. The sick workers of a mailbox together get at
+/// most one such message per interval of this length. This limits how many dead letters an outage causes.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
 
 impl Mail<'_> {
@@ -37,8 +37,9 @@ impl Mail<'_> {
             setbacks.pauses = setbacks.pauses.saturating_add(1);
             setbacks.paused_until = Some(now + rest_after(setbacks.pauses));
         }
-        // Limit the events about sick workers, because a worker may often be sick for just a moment. A sickness that
-        // has lasted until the pause is at its maximum is always reported.
+        // Decide whether to add an event that the worker is sick. These events are rate-limited, because a worker may
+        // often be sick for just a moment. But a sick worker's pause between messages grows with each failure, and once
+        // that pause has reached its maximum, the sickness is always reported.
         let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
         if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
             setbacks.is_announced = true;
@@ -56,8 +57,9 @@ impl Mail<'_> {
             return;
         };
         mailbox.next_last_attempt = Duration::ZERO;
-        // The first worker that recovers reports the dead letters of the whole outage. So find the earliest start of
-        // any worker's failures, and reset the other workers' counts so that they do not report the same dead letters.
+        // Several workers may be sick from one outage. The event for the first one that recovers says how many messages
+        // became dead letters during the whole outage. So find when the first of the workers began to fail. Also
+        // restart the other workers' counts of dead letters, so that their events do not include the same ones.
         let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
         let mut is_announced = own.is_announced;
         let has_unreported =
@@ -89,8 +91,8 @@ impl Mail<'_> {
         }
     }
 
-    /// Sick workers get only one message per minute that is on its last attempt. This ends that wait for the workers at
-    /// or below `path`, because an operator restarts them.
+    /// Sick workers get only one message per minute that a further failure would make a dead letter. This lets the
+    /// workers at or below `path` have the next such message at once, because an operator restarts them.
     pub fn allow_last_attempts(&mut self, path: &Path) {
         let within = entries_within(&self.cluster.mail, path).map(|(at, _)| at.clone());
         for at in within.chain(self.mailbox_with(path)).collect::<Vec<_>>() {

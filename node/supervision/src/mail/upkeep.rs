@@ -27,8 +27,8 @@ impl Mail<'_> {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
                 if self.cluster.follows(RULES_8) {
-                    // Check again whether a worker still has to retry the messages of a crash, because the last of them
-                    // may just have left the queue.
+                    // One worker may be set aside to retry the messages that were involved in a crash. Release it if
+                    // none of them is left, because the last one may just have left the queue.
                     self.end_search_if_over(&path);
                 }
                 self.flush_deaths(&path);

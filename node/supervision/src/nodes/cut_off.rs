@@ -47,9 +47,10 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
     }
 }
 
-/// The process that may still be running on a cut-off node after `run` was lost. If `run` was to replace such a
-/// process, it is that process. Otherwise it is `run` itself, if `run` has `on_disconnect = "continue"` and only its
-/// lease has expired (`is_by_lease`).
+/// Returns the child's process that may still be running on a cut-off node after `run` was lost.
+///
+/// If `run` was itself meant to replace such a process, that older process is returned. Otherwise `run` is returned if
+/// it has `on_disconnect = "continue"` and was lost only because its node's lease expired (`is_by_lease`).
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();

@@ -51,8 +51,9 @@ impl Transition<'_> {
         let known = known_node(&self.cluster, name)?;
         if known.drained {
             let runs = runs_on(known);
-            // Children that must share a node may be able to choose another one now. If any children wait for a node or
-            // still have to be brought together, refresh the placement index for the runs on this node.
+            // Children that must run together on one node may be able to use this node again. So mark the runs on this
+            // node as changed, which makes placement update its queues of waiting children. That is needed only if some
+            // children wait for a node, or should share a node and do not yet.
             if !self.cluster.placement.waiting().is_empty() || !self.cluster.placement.apart().is_empty() {
                 self.reindex_runs(runs.clone());
             }
@@ -142,8 +143,8 @@ fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> b
     if !is_missing || process.spec.job.is_some() || !is_to_start(cluster, path) {
         return false;
     }
-    // Find the latest run by its incarnation number. It may not be the last history entry, because an earlier crash of
-    // a worker can get another entry when it is charged late.
+    // Find the child's latest run by its incarnation number. The last history entry may be about an older run, because
+    // old versions add a second entry for a worker's crash once they have decided who is to blame.
     let endings = member.history.iter().filter_map(|entry| entry.cause.innermost());
     let last = endings.max_by_key(|ending| ending.incarnation);
     last.is_some_and(|last| last.node.as_ref() == Some(name) && last.class != CauseClass::NodeLost)

@@ -26,7 +26,7 @@ pub(super) const LEASE_EXPIRED: &str = "silent beyond its lease";
 const OBITUARY: &str = "(obituary)";
 
 impl Transition<'_> {
-    /// Handles the leader's proof that a session is over.
+    /// Ends a session, because the leader knows that its lease has expired or that its guard has killed its children.
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
             EndProof::Obituary(how) => self.end_session(node, id, &format!("{} {OBITUARY}", clipped(&how, MAX_WHY))),
@@ -39,14 +39,16 @@ impl Transition<'_> {
     /// Ends a session under which no process runs any more. Its children start elsewhere.
     pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
         let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
-        // If the session is already `silent`, its loss was counted when its lease expired, so do not count it again.
+        // A session is marked `silent` if its lease has expired earlier. The loss of the node was counted then, so it
+        // must not be counted again below.
         let was_silent = ended.silent;
         if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
             self.node(name).losses += u64::from(!was_silent);
             self.event(EventKind::NodeLost, None, Some(name), text);
         }
-        // A group that waited for slots on this node may now choose another one.
+        // Stop assigning runs to this session. If it was the node's current one, try placement again, because a group
+        // that waited for slots on this node may now choose another node.
         if self.close_session(name, id) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -60,8 +62,9 @@ impl Transition<'_> {
     /// `stop_after`, which become unreachable.
     fn lease_expired(&mut self, name: &NodeName, id: SessionId, silent_for: Duration) {
         let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
-        // The cluster has applied no report from this session yet. Until then, a node starts no run that could survive
-        // a disconnect, so the whole session can end.
+        // If the cluster has applied no report from this session, end the session with all its runs. None of them can
+        // outlive the lease, because a node starts runs that survive a disconnect only after its first report is
+        // applied.
         if session.observed == 0 {
             return self.end_session(name, id, LEASE_EXPIRED);
         }
@@ -164,8 +167,9 @@ impl Transition<'_> {
             }
         }
         if after.is_some() {
-            // This is not the first batch of the session's runs, so the node may already be back. If so, reserve slots
-            // there for its children whose restart is delayed.
+            // The runs of a large session are ended in batches, and this is not the first batch. So the node may be
+            // back by now, with a new session. If so, reserve slots there for these children while they wait for their
+            // restart, or other children would take all its slots.
             self.reserve_for_delayed(name, ended.into_iter());
         }
     }
@@ -190,9 +194,11 @@ pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
     cluster.teardowns.iter().any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
 }
 
-/// Whether a run still counts as running after its node's lease has ended, and so is not replaced yet. With
-/// `on_disconnect = "continue"`, that holds only for a temporary child that is not stopping, because it would get no
-/// replacement anyway.
+/// Whether a run still counts as running after its node's lease has ended, and so is not replaced yet. That depends on
+/// its `on_disconnect` setting.
+///
+/// A run with `on_disconnect = "continue"` is normally replaced at once. The exception is a temporary child that is not
+/// being stopped. It would get no replacement, so it keeps counting as running.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
     let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
     cluster.run(path).is_some_and(|run| {

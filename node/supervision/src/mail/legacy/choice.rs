@@ -56,8 +56,10 @@ impl Closed<'_> {
     }
 }
 
-/// The workers that can take one more message, those with the fewest first. A sick worker is included only if no
-/// untried message waits and no worker is healthy, because only a retry can then show that it has recovered.
+/// The workers that can take one more message, ordered by how many they hold, fewest first.
+///
+/// A sick worker normally gets only untried messages, and is left out here. It is included if no untried message waits
+/// and no worker is healthy, because it then needs a retry to show that it has recovered.
 fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let is_last_resort = mailbox.queues.fresh.is_empty() && mailbox.well == 0;
     let is_able = move |path: &&Path| {

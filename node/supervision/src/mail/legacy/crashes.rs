@@ -350,9 +350,12 @@ impl Mail<'_> {
         }
     }
 
-    /// Charges messages for their undecided crashes if those use up their attempts, and nothing more can show that the
-    /// worker was at fault. That is so if no untried message waits, and each worker that crashed on them is idle or
-    /// sick. The crashes still count towards making the worker sick.
+    /// Decides the blame for crashes in which it is still open whether the message or the worker was at fault. It
+    /// covers only messages that have no attempts left if those crashes are charged to them.
+    ///
+    /// The decision waits as long as another message could show that the worker is at fault. So it is made once no
+    /// untried message waits, and each worker that crashed is idle or sick. The message is then charged for the crashes
+    /// of the workers that are not sick. Those crashes still count towards making a worker sick.
     pub(in crate::mail) fn judge(&mut self, at: &Path) {
         let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
         let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
@@ -388,9 +391,10 @@ impl Mailbox {
         is_back
     }
 
-    /// Rebuilds the list of workers that can take a message, if their limits have changed. Nodes buffer extra messages
-    /// only while no worker has crashed since its last success. `was_trusting` says whether that held before the
-    /// change.
+    /// Rebuilds the list of workers that can take a message, if the number that each may hold has changed.
+    ///
+    /// Workers may hold more than their prefetch only while none of them has crashed since its last success.
+    /// `was_trusting` says whether that was so before a worker was modified, and is compared with the present state.
     pub(in crate::mail) fn recount_if_changed(&mut self, was_trusting: bool) {
         if self.streaks.is_empty() != was_trusting {
             self.recount_free();
@@ -399,8 +403,9 @@ impl Mailbox {
 }
 
 impl FailureRecord {
-    /// Records who is charged for this message's undecided `crashes` on `worker`. The counts change by the full number,
-    /// even if the records of some of those attempts have been dropped.
+    /// Records that `payer` is charged for this many `crashes` of `worker` on this message, whose blame was undecided.
+    /// The message's counts of undecided and charged attempts are adjusted by all of them, even if its limited list of
+    /// attempts no longer holds a record for each.
     fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
         self.undecided -= crashes;
         self.charged += if payer == Payer::Message { crashes } else { 0 };

@@ -76,8 +76,9 @@ impl Mail<'_> {
         is_sick
     }
 
-    /// Marks the messages on which a worker failed as bad, because the worker has now succeeded. Further failures of
-    /// these messages do not count towards any worker's sickness.
+    /// Handles a worker's success after a series of failures. The success shows that the worker works, so the messages
+    /// on which it failed are marked as bad. Further failures of these messages do not count towards making any worker
+    /// sick.
     pub(super) fn end_failures(&mut self, at: &Path, worker: &Path, failures: &Failures) {
         for number in &failures.messages {
             self.mailbox(at).failure_record(*number, |failure_record| failure_record.guilty = true);
