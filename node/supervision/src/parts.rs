@@ -247,16 +247,19 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::KeyState(path, key, state) => mailbox(&mut cluster, &path)?.keys.set_state(&key, Some(state)),
             Part::EndedId(path, (at, number), id) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
-                // If a newer message has reused the id, that message keeps it.
+                // Remember the id for detecting duplicates. If a newer message has reused the id, keep the entry of
+                // that message.
                 mailbox.ids.entry(id.clone()).or_insert(number);
                 mailbox.ended_ids.insert((at, number), id);
             }
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
-                // Replies are loaded in order of time, so if a message has several, `replied` ends up with the newest.
+                // Record the time of the message's newest reply. Replies are loaded oldest first, so a newer one
+                // overwrites this entry.
                 mailbox.replied.insert(number, at);
-                // A redriven message can have two replies, and restoring a tree from a backup can give both the same
-                // time. The second then replaces the first, so subtract the size of the first.
+                // Store the reply under its time and message number. A redriven message can have two replies, and
+                // restoring a tree from a backup can give both the same time. The second then replaces the first, so
+                // subtract the first from the size of the mailbox.
                 if let Some(former) = mailbox.replies.insert((at, number), reply) {
                     mailbox.bytes = mailbox.bytes.saturating_sub(former.weight());
                 }

@@ -128,13 +128,14 @@ impl Transition<'_> {
             without_room.extend(whole);
             return;
         }
-        // The temporary members that have not started got reservations only to test that they fit, so remove those
-        // again. Such a member may have started without a report yet, and then never runs again. Otherwise its group
-        // reserves slots for it when it restarts.
+        // Temporary members that have not started got reservations above only to test that they fit, so remove those
+        // again. If such a member has in fact started and the report is still on its way, it will never run again and
+        // needs no slots. Otherwise its group reserves slots for it when the group restarts.
         unstarted.iter().for_each(|path| drop(self.take_reservation(path)));
         self.count_work(leaving.len() * CHILD);
-        // The new reservations have replaced some on a drained node, so that node has free slots now. Offer them,
-        // because a child that the rest of its group waits for may start even on a drained node.
+        // Some of the moving children had reservations on a drained node, and gave them up for the new ones. Offer the
+        // freed slots to waiting children. Although the node is drained, a child may start there if the rest of its
+        // group waits for that child.
         if drained_reservations {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -196,8 +197,9 @@ impl Transition<'_> {
         for by in waiting.iter().chain(&apart) {
             self.gather(by);
         }
-        // Supervisors with no running child could not be moved above. Their first child may be assigned later in this
-        // command, to a node that cannot take the others. So schedule another try for after that assignment.
+        // The loop above skips a colocated supervisor that has no running child, because there is nothing to move yet.
+        // Its first child may get a node later in this command, and that node may be too small for the other children.
+        // So schedule another try to move them all, which runs once that child has its node.
         let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
         self.agenda.add_each(FollowUp::GatherAfterAssignment, to_begin);
@@ -301,14 +303,16 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
             let (leave, stay): (Vec<Path>, Vec<Path>) =
                 cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
-            // `joining` is a stack, so push in reverse to visit the runs in start order. A group restart for an early
-            // member covers the later members too, which then need no search of their own.
+            // Queue the colocated runs that must leave too. `joining` is a stack, so push them in reverse to visit them
+            // in start order. That saves work: the search for the members that restart with an early member of a group
+            // also finds the later members, so it need not be repeated for those.
             joining.extend(leave.into_iter().rev());
             let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
             needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)));
         }
         if taken_along.contains(&path) {
-            // This member restarts with an earlier member of its group, so all that restart with it are recorded.
+            // An earlier search has found that this member restarts with another member of its group. That search has
+            // also found all processes that restart with this member, so do not search again.
             continue;
         }
         for with in restarting_with(cluster, &path) {
@@ -322,8 +326,9 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         }
     }
     let mut unstarted = unstarted_temporaries(cluster, &leaving);
-    // Also require slots for the leaving temporary children that have not started, even if they are in no group. If
-    // such a child fitted only on the drained node, its colocated siblings would have to follow it back there.
+    // If colocated children move, check that the temporary ones which have not started yet fit on another node too,
+    // even if they are in no group. Otherwise such a child could start on the drained node, and its colocated siblings
+    // would have to follow it back there.
     if cluster.follows(RULES_7) && !together.is_empty() {
         unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
         unstarted.sort();
@@ -402,8 +407,10 @@ fn is_staying(cluster: &Cluster, run: &Run) -> bool {
     run.stopping.is_none() && !cluster.is_unreachable(run)
 }
 
-/// The drained nodes on which children of a supervisor keep running or will restart, because they cannot move yet.
-/// Temporary children do not count, since they stay only as long as the others do.
+/// The drained nodes that the processes below the supervisor `group` cannot leave yet. A node is listed if such a
+/// process keeps running there, or has slots reserved there for its restart.
+///
+/// Temporary processes are ignored. They never move, but are stopped once the other processes have left their node.
 fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     let below = cluster.walk(group);
     let lasting = below.iter().filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));

@@ -39,8 +39,9 @@ impl Transition<'_> {
             return Err(Rejection::TooMany { what, limit: MAX_NODES as u64 });
         }
         for over in std::mem::take(&mut request.proven_over) {
-            // Searching the list `request.stopped` is slow if the request names many sessions. So first check that the
-            // cluster still knows this session, which is true of only a few.
+            // If the node has stopped this old session's children on purpose, record that before the session is ended.
+            // Searching the list `request.stopped` is slow if it is long. So first check that the cluster still knows
+            // the session, which rules out most of them.
             if self.cluster.session(&name, over).is_some() && request.stopped.contains(&over) {
                 self.had_left(&name, over);
             }
@@ -211,8 +212,9 @@ impl Transition<'_> {
             run.outage.iter_mut().for_each(|outage| outage.replaces = None);
         }
         self.set_timeout(path);
-        // A temporary child that has started will never start again. If its node is drained, its group now needs fewer
-        // slots elsewhere in order to leave, so try that move again.
+        // A move off a drained node needs slots elsewhere for each temporary group member that has not started yet.
+        // This child has now started, so it will never start again and needs no such slots. Try the move again, because
+        // the group may fit now.
         if self.cluster.follows(RULES_6) && is_drained(&self.cluster, node) && is_temporary(&self.cluster, path) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }

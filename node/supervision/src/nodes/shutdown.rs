@@ -42,7 +42,8 @@ impl Transition<'_> {
     }
 
     /// Begins to stop the runs of a node that shuts down. In each tree, it stops the run on that node that is last in
-    /// start order. If an earlier call has not visited all runs yet, this one starts over from the first.
+    /// start order. A node with many runs takes several log entries for this. A repeated call during that time starts
+    /// over with the first tree.
     pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
         let kind = TeardownKind::ShuttingDown;
         let is_lost = self.cluster.teardowns.iter().any(|other| other.session == id && other.kind != kind);

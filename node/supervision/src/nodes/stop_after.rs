@@ -20,7 +20,8 @@ use crate::state::transition::Transition;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
 const KILL_MARGIN: Duration = Duration::from_millis(150);
-/// The margin for clock drift is the wait divided by this number. Two clocks may each be wrong by 0.1 %.
+/// A node stops a disconnected run by its own clock, and the cluster waits for that by the leader's clock. Each clock
+/// may be wrong by 0.1 %, so the cluster waits 1/500 longer.
 const DRIFT: u32 = 500;
 
 impl Cluster {

@@ -33,8 +33,9 @@ const TRIALS: usize = 2;
 /// The most children that can be suspected of taking nodes down at one time. Each start of such a child is delayed.
 /// Further children restart as usual, so a false suspicion cannot hold back a whole cluster.
 const MAX_SUSPECTS: usize = 64;
-/// A child that is suspected of taking nodes down pauses before each test run, so that lost machines can boot. The
-/// pause doubles after each test that proves nothing, at most this many times.
+/// A child that is suspected of taking nodes down is restarted to test that suspicion, after a pause in which lost
+/// machines can boot. The pause doubles after each test that neither confirms nor clears the suspicion. This is the
+/// most times that it doubles.
 const MAX_DOUBLINGS: u32 = 3;
 /// Children that are suspected of taking nodes down are tested one after the other. If that would add more than this
 /// time to a child's wait, the child does not wait for the others, and only prefers a node without them.
@@ -92,8 +93,9 @@ impl Transition<'_> {
         pause
     }
 
-    /// Called after a node loss, for each child that is suspected of taking nodes down. If the child lost a node only
-    /// moments earlier, that earlier loss no longer counts toward a quarantine, because one outage may explain both.
+    /// Called after a node loss, for each child that is suspected of taking nodes down. If another node was lost under
+    /// this child only moments earlier, one outage may explain both losses. So this marks the earlier loss as one that
+    /// does not count toward the child's quarantine.
     fn void_recent_trial(&mut self, path: &Path) {
         let now = self.now();
         if let Some(evidence) = &mut self.member(path).fatal_runs
@@ -160,8 +162,9 @@ impl<'c> NodeLoss<'c> {
         match (self.recent, run.stage) {
             (None, _) => false,
             (Some(previous), Stage::Started { .. } | Stage::Ready { .. }) => run.since < previous,
-            // No start was reported. Either the child took the node down before that report, or it was assigned to a
-            // node that was dead already.
+            // The node never reported the start of this run. Either the child took the node down before that report, or
+            // the node was dead already when it got the run. Assume the latter, and so one outage, unless the node has
+            // opened its session after the first loss that is held against this child.
             (Some(previous), Stage::Assigned) => {
                 run.since < previous || evidence.runs.first().is_none_or(|first| self.session.since <= first.at)
             }

@@ -32,7 +32,8 @@ impl Transition<'_> {
     /// Marks a run as unreachable: the lease of its node has ended, but it still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
         if self.cluster.follows(RULES_8) {
-            // Schedule a check of the group and pool above this member, because it no longer counts as healthy.
+            // This member no longer counts as healthy. Schedule a check of the group and the pool above it, because
+            // their next start or restart may depend on its health.
             self.member_for_review(path);
         }
         if let Some(wait) = self.begin_countdown(path) {
@@ -82,8 +83,8 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, id) {
             session.add_run(path, slots);
         }
-        // The node's report of this surviving run may have arrived so late that the new session's lease has expired
-        // too. The run then stays unreachable, so start its `stop_after` timer again.
+        // The run has just moved to its node's new session, but the lease of that session may have expired too. The run
+        // is then still unreachable. So restart the timer after which a run with `stop_after` counts as ended.
         if self.cluster.session(&node, id).is_some_and(|session| session.silent) && self.begin_countdown(path).is_some()
         {
             return;

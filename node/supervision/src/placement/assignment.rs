@@ -43,8 +43,9 @@ impl Transition<'_> {
             Some(kept) if has_reservation => kept,
             kept => match (self.choose_node_once(path), kept) {
                 (Err(reason), Some((node, session))) if has_drained_reservation && !can_use_drained_reservation => {
-                    // No node fits, and the child cannot use its reservation on the drained node while its colocated
-                    // siblings are elsewhere. They may return there, so put the reservation back.
+                    // No node fits the child. It had a reservation on a drained node, but cannot use it while its
+                    // colocated siblings are on another node. The siblings may still return to the drained node, so
+                    // restore that reservation and let the child wait.
                     self.reserve(path, node, session);
                     return Err(reason);
                 }
@@ -90,8 +91,9 @@ impl Transition<'_> {
             self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
         }
         self.reserve_for_group(path)?;
-        // Try the waiting children again, because members of this group may now have reservations on a drained node. A
-        // child that must start before those members may then use that node too, so that it does not hold them up.
+        // Members of this group may now have reservations on a drained node. A child that must start before those
+        // members is then allowed on the drained node too, so that it does not hold them up. Such a child may be
+        // waiting for a node, so try to place the waiting children again.
         self.agenda.add(FollowUp::OfferFreeSlots);
         self.stop_waiting(path);
         self.set_group(path, Group::Starting);

@@ -53,7 +53,8 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let mut best = None;
     for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
         let rank = rank(cluster, name, node, all, crowd);
-        // Comparing labels costs more than ranking, so `fits` is checked only for a node that outranks the best so far.
+        // Keep the best node that can take the child. `fits` compares labels, which is slow, so it is called only for a
+        // node that ranks better than the best so far.
         if best.is_none_or(|(best, _, _)| rank < best) && fits(&(name, node)) {
             best = Some((rank, name, node));
         }
@@ -62,8 +63,9 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     chosen.ok_or_else(|| "no node is up".into())
 }
 
-/// The best node for a child that now runs on `here`, if moving there improves its `spread`. That node must have fewer
-/// of the child's siblings under its value of the `spread` label, and no fewer preferred labels than `here`.
+/// The best node for a child that now runs on `here`, if moving there spreads the child and its siblings more evenly.
+/// With `spread = "zone"`, for example, the new node's zone must have fewer of the siblings than the current zone. The
+/// new node must also have at least as many of the child's preferred labels as `here`.
 pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
     let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
@@ -118,7 +120,8 @@ pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: S
     can_return_alone(view, path, name, session) && view.cluster.nodes.get(name).is_some_and(|node| lets(node))
 }
 
-/// Works like [`can_return`], but ignores where the child's colocated siblings are, because they may return too.
+/// Whether `session` is the node's current one, and the node has the labels and free slots for the child at `path`. The
+/// node may be drained. Unlike [`can_return`], this ignores where the child's colocated siblings are.
 pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };

@@ -88,9 +88,11 @@ impl Colocation<'_> {
         (needed, free(node) + self.to_come.iter().map(|process| taken_on(name, process)).sum::<u64>())
     }
 
-    /// Whether colocation allows the child to restart on its previous node. A drained node is allowed unless a sibling
-    /// already runs or has a reservation on an undrained node. The drained node need not have slots for the siblings
-    /// that have not started, because those wait for another node anyway.
+    /// Whether colocation lets the child restart on its previous node `name`. Normally that must be the node of its
+    /// colocated siblings, or have enough slots for them all.
+    ///
+    /// A drained node is also allowed as long as no sibling runs or has a reservation on an undrained node. It need not
+    /// have slots for the siblings that have not started, because those wait for another node anyway.
     pub fn lets_return_to(&self, name: &NodeName, node: &Node) -> bool {
         (self.is_open() && node.drained) || self.fits(name, node)
     }
@@ -114,8 +116,8 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
 
 impl Together {
     fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
-        // The child must go to the node of a running sibling, or else to that of a sibling's reservation. These nodes
-        // differ only after a new spec has turned colocation on.
+        // Find the node that this child must share: that of a running sibling, or else one that another sibling has
+        // reserved. Siblings are on different nodes only if a new spec has just turned colocation on.
         let kept = || self.reserved.iter().find(|at| self.processes[**at].0 != *path);
         let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
             Some(Some(Anchor::Runs(node) | Anchor::Reserved(node))) => Some(node.clone()),

@@ -59,9 +59,11 @@ pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTre
     starting.iter().filter(goes_back).collect()
 }
 
-/// Finds a drained node on which a child may start as an exception, because later members of a starting group wait for
-/// it. The exception applies only if one of those members has a reservation on a drained node. That member could not
-/// restart there as long as this child found no node.
+/// Finds a drained node on which a child may start, although drained nodes normally get no new children.
+///
+/// A group starts its members in order, so a child that fits nowhere blocks all later members. If one of those has
+/// slots reserved on a drained node, the child may start on a drained node too. Otherwise the drain would keep the
+/// group down.
 pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     if !fits_a_drained_node(view.cluster, path) {
         return None;
@@ -122,7 +124,8 @@ fn first_to_return_to<'n>(
 /// starting group above `path`.
 pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
-    // Skip the search if no drained node has a reservation. The result is only used to find such reservations.
+    // Callers only want to know which of the later group members have a reservation on a drained node. If the cluster
+    // has no such reservation, skip the search for those members.
     if drained_reservations(cluster).next().is_none() {
         return found;
     }

@@ -61,9 +61,9 @@ pub(crate) fn has_room(node: &Node, spec: &ProcessSpec) -> bool {
 /// How well a node suits a child. The lowest rank is the best, and the node's name breaks a tie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// False if a planned move has already chosen this node for the child, which makes the node rank first. The node
-    /// fetches the child's files before the move. If the choice could change meanwhile, two nodes could keep replacing
-    /// each other as the destination, and the move would never happen.
+    /// False if a planned move of the child has already chosen this node. False sorts first, so the move keeps its
+    /// destination. That matters because the destination must fetch the child's files before the move. If it could
+    /// change meanwhile, the fetch could start over forever.
     is_no_destination: bool,
     pub has_refused: bool,
     preferred: std::cmp::Reverse<usize>,

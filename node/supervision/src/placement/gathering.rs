@@ -111,8 +111,9 @@ impl<'a> ColocatedSet<'a> {
     }
 }
 
-/// The processes that restart if the runs in `ending` end. `ending` must be in start order, because only the first run
-/// of each group is checked. A group restart for that run also covers all later members of the group.
+/// The processes that restart if the runs in `ending` end, including other members of their groups. `ending` must be in
+/// start order, because only its first run of each group is checked. That is enough: if a member of a group restarts,
+/// all later members restart too.
 pub(crate) fn taken_along<'p>(cluster: &Cluster, ending: impl Iterator<Item = &'p Path>) -> BTreeSet<Path> {
     let mut groups = BTreeSet::new();
     let first = ending.filter(|path| groups.insert(path.parent()));

@@ -11,7 +11,8 @@ use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervi
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-/// To delay a placement queue of up to this length, each entry gets a timer. A longer queue is paused as a whole.
+/// Placement is delayed briefly when nodes return after an outage. If at most this many children and groups wait for a
+/// node, each gets its own timer for that delay. If more wait, the whole placement queue is paused instead.
 const HELD_BACK_ONE_BY_ONE: usize = 1_000;
 
 /// If more than this many children of one tree begin to wait for a node at once, they share one event instead of

@@ -134,8 +134,8 @@ impl Transition<'_> {
         found
     }
 
-    /// Undoes a reservation that was just made, and restores the `former` one. The freed slots are not offered to
-    /// waiting children, because none of those was tried while the slots were taken.
+    /// Undoes a reservation that was just made, and restores the child's `former` one. The freed slots are not offered
+    /// to waiting children. No waiting child was turned away during the short time in which they were taken.
     pub fn restore_reservation(&mut self, path: &Path, former: Option<&Reservation>) {
         self.take_reservation(path);
         if let Some(Reservation { node, session, .. }) = former {
@@ -168,8 +168,8 @@ impl Transition<'_> {
                     kept.push(path);
                 }
                 Err(reason) => {
-                    // Roll back. The freed slots need not be offered to waiting children, because none of those was
-                    // tried while the slots were taken.
+                    // One child does not fit, so restore all reservations as they were. The freed slots need not be
+                    // offered to waiting children, because none was turned away during this call.
                     kept.iter().for_each(|path| drop(self.take_reservation(path)));
                     former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
@@ -219,8 +219,8 @@ fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {
         return paths;
     }
     let mut choosing: Vec<(usize, Path)> = paths.into_iter().map(|path| (fitting(view.cluster, &path), path)).collect();
-    // Colocated children are placed right after each other, so that no other child takes the slots that the first one
-    // found for them all.
+    // Sort colocated children next to each other. The first of them chooses a node with enough slots for them all, and
+    // no other child may take those slots before the rest have reserved them.
     let together = |path: &Path| colocated_by(view.cluster, path).unwrap_or_else(|| path.clone());
     let mut wholes: BTreeMap<Path, (usize, Reverse<u64>)> = BTreeMap::new();
     for (nodes, path) in &choosing {

@@ -144,7 +144,8 @@ impl Transition<'_> {
 }
 
 /// The starting groups that have a member with a reservation on a drained node. Their other members may start on that
-/// node too. The placement index ignores the slots of drained nodes, so these groups must be tried regardless of it.
+/// node too. Normally a group is tried only if undrained nodes have enough free slots for it, so these groups must be
+/// tried in addition.
 fn starting_with_drained_reservations(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
     let groups = drained_reservations(cluster).filter_map(|path| upwards(path).filter(is_starting).last());

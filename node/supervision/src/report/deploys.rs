@@ -17,8 +17,8 @@ use crate::state::subtree::{entries_within, upwards};
 use crate::state::turns::update_policy;
 use crate::tree::revert::spec_to_restore;
 
-/// The default of `ready.within`, the time that a child has to become ready. Only a longer setting extends the timeout
-/// with which a client waits for a deployment.
+/// The default of `ready.within`, the time that a child has to become ready. If a child's `ready.within` is longer than
+/// this, a client that waits for the deployment adds it to its own timeout.
 const USUAL_START: Duration = Duration::from_secs(10);
 
 /// Returns the spec of a tree with this number, or its current spec. It fails if there is no such tree or spec.

@@ -68,8 +68,9 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChai
     }
     let own_and_below = entries_within(&cluster.members, path);
     let endings = own_and_below.flat_map(|(at, member)| member.history.iter().map(move |entry| (at, entry)));
-    // Pick the newest ending, but rank last the children that were only stopped for a group restart. If times are
-    // equal, pick the outermost member, because the cause of an escalation includes the crash that led to it.
+    // Pick the run or supervisor that ended last. A child that was only stopped for a group restart explains nothing,
+    // so it is picked only if there is no other ending. If times are equal, pick the outermost member, because the
+    // cause of an escalation includes the crash that led to it.
     let newest = endings.max_by_key(|(at, entry)| {
         let tells = *at == path || !is_for_its_group(&entry.cause);
         (tells, entry.last, std::cmp::Reverse(at.depth()))
@@ -179,7 +180,8 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
     format!("{what} on {node} as incarnation {number}: {node} {why}, and nothing is started in its place{then}")
 }
 
-/// Extends the sentence `now` if a lost run of the child may still be running on a disconnected node.
+/// `now` is the sentence that describes a child's present state. This appends a note to it if a lost run of the child
+/// may still be running on a disconnected node.
 fn with_copy(now: String, cluster: &Cluster, path: &Path) -> String {
     let is_away = |copy: &&CutOffCopy| cluster.nodes.get(&copy.node).is_some_and(|node| node.current.is_none());
     let Some(CutOffCopy { incarnation, node, .. }) = cluster.copy_of(path).filter(is_away) else { return now };

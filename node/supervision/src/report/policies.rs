@@ -45,8 +45,9 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
     })
 }
 
-/// The unavailable worker that must become healthy before a rolling update can replace the next process. It is `None`
-/// while the update still waits for a process with the new version to stay healthy for long enough.
+/// The unavailable worker that holds up a rolling update of its pool, which may take only a few workers down at once.
+/// It is `None` if the update has a different reason to wait: an updated process has not yet been healthy for long
+/// enough.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
     let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
     busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once).first().map(|worker| (*worker).clone())

@@ -12,8 +12,9 @@ use crate::state::queries::{is_temporary, runs_on};
 pub fn of_drain(cluster: &Cluster, node: &NodeName) -> Vec<Path> {
     let mut runs = cluster.nodes.get(node).map(|node| runs_on(node)).unwrap_or_default();
     runs.retain(|path| !cluster.is_job(path)); // A job finishes where it runs.
-    // Sort outer groups and early members first. A group restart for an early member includes all later members, so the
-    // loop below can skip those, and walks each group only once.
+    // Sort the runs so that outer groups and early group members come first. The loop below adds the processes that
+    // restart with each run. For an early member, those include all later members of its group, so the loop can skip
+    // these and walks each group only once.
     runs.sort_by_cached_key(|path| (path.depth(), position(cluster, path)));
     let mut reached = BTreeSet::new();
     for path in runs {

@@ -24,7 +24,7 @@ pub struct FileWish {
     pub spec: Arc<ProcessSpec>,
     /// The runs that wait for the files.
     pub runs: Vec<(Path, Incarnation)>,
-    /// The error of the last failed fetch, as the state records it for all of these runs.
+    /// The error with which the node last failed to fetch the files. It is `None` if no failure is recorded.
     pub problem: Option<String>,
 }
 
@@ -94,8 +94,9 @@ pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<I
     within(cluster.index.turns.restarts(), top).chain(within(cluster.index.turns.moves(), top))
 }
 
-/// A run or extra worker at or below `top` that shows that an operator's restart or move has not finished. An extra
-/// worker is one that a pool has only during such work. Moves off a drained node do not count.
+/// Finds a sign that a restart or move which an operator has requested at or below `top` is unfinished. That is a run
+/// which still waits to restart or move, or an extra worker that a pool started for the work and has not removed yet.
+/// Moves off a drained node do not count.
 pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
     let turns = &cluster.index.turns;
     let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());

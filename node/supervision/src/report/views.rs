@@ -46,8 +46,8 @@ fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     cluster.members.keys().filter(|path| !path.as_str()[1..].contains('/'))
 }
 
-/// The rows of one subtree. A supervisor's totals are added up from its children's rows, so the tree is walked only
-/// once.
+/// The rows that `pando tree` shows for the member at `root` and all members below it. A supervisor's totals are added
+/// up from its children's rows, so the tree is walked only once.
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
     subtree(cluster, root, Detail::Rows)
 }
@@ -74,8 +74,9 @@ fn add_subtree(cluster: &Cluster, root: &Path, detail: Detail, rows: &mut Vec<Tr
     }
 }
 
-/// Appends the rows below `member`, whose own row must be the last in `rows`, and puts their totals into that row.
-/// Returns a sentence about the first job below it that has failed.
+/// Appends the `pando tree` rows of all members below `member`, whose own row must be the last in `rows`. That row gets
+/// their totals, such as the number of ready children. If a job below `member` has failed, this returns a sentence
+/// about the first such job.
 fn add_below(
     cluster: &Cluster,
     member: &Member,
@@ -135,7 +136,8 @@ fn add_below(
     sums.failed_job
 }
 
-/// The workers of a pool by their numbers. One pass over them is much quicker than a search for each.
+/// The workers of a pool, in a list whose index is the worker's number. Collecting them all at once is much quicker
+/// than looking up each by its path.
 fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&'c Path, &'c Member)>> {
     let mut workers = vec![None; count];
     for (path, member) in cluster.members.range(pool.child(&ChildId::index(0))..) {
@@ -169,8 +171,9 @@ impl<'a> PlacementWait<'a> {
             && spec.job.is_none()
             && !spec.on_every_node;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
-        // From rules version 3 on, reports compute the reason for a wait afresh. So leave the stored reason out of the
-        // comparison between siblings.
+        // Siblings share a row of the report only if they wait for the same reason. From rules version 3 on, the stored
+        // reason may be outdated, and reports compute it from the other fields. So leave the stored reason out of the
+        // comparison.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
         Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
     }

@@ -278,7 +278,8 @@ fn return_of(cluster: &Cluster, run: &Run) -> String {
     format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
 }
 
-/// Whether the node of an unreachable run is back without its data. It then cannot prove that the run has ended.
+/// Whether the node of an unreachable run has a newer session than the run. This happens if the node has returned
+/// without its data directory, and so could not prove that the run has ended.
 pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
     cluster.nodes.get(&run.node).is_some_and(|node| node.current.is_some_and(|current| current > run.session))
 }

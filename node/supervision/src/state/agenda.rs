@@ -36,7 +36,8 @@ pub(crate) enum FollowUp {
     Place(u64, Path),
     /// Move all children of this colocated supervisor to a node that can take them all.
     Gather(Path),
-    /// Like `Gather`, but wait until a child below this colocated supervisor is assigned to a node.
+    /// Move all children of this colocated supervisor to a node that can take them all, but only after one of them has
+    /// been assigned to a node.
     GatherAfterAssignment(Path),
     /// Offer the free slots to everything that waits to start or to move.
     OfferFreeSlots,
@@ -58,8 +59,9 @@ pub(crate) enum FollowUp {
     ChargeLate(Path, Arc<CauseChain>),
 }
 
-/// The late decision on which message or budget is charged for earlier crashes of a worker. It updates the worker's
-/// history entries whose `payer` text equals `pending`.
+/// A decision, made some time after a worker crashed, on whether a message or a restart budget is charged for the
+/// crashes. Until then, the worker's history entries name the placeholder text `pending` as what was charged. The
+/// decision replaces that placeholder.
 pub(crate) struct DeferredCharge {
     pub worker: Path,
     pub pending: String,
@@ -139,8 +141,8 @@ impl Agenda {
         }
     }
 
-    /// Schedules a `Gather`, the move of colocated children to one node, for each supervisor above `child` that had
-    /// postponed it until one of its children got a node.
+    /// Call this when `child` gets a node. Colocated supervisors above it may have waited for that before they move all
+    /// their children to one node. This schedules those moves.
     pub fn child_assigned(&mut self, child: &Path) {
         if !self.gather_after_assignment.is_empty() {
             self.gather.extend(upwards(child).filter(|above| self.gather_after_assignment.remove(above)));

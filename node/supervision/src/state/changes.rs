@@ -24,8 +24,9 @@ impl Transition<'_> {
         count_visit();
         self.reindex(path);
         self.agenda.member_changed(path);
-        // A child with `count = "every_node"` whose node is down or drained is removed once it neither runs nor is
-        // stopped by an operator. This change may cause that, so compare such children with the nodes again.
+        // A pool with `count = "every_node"` drops its child for a node that is down or drained, but not while that
+        // child still runs or an operator keeps it stopped. The coming change may end either condition. So schedule the
+        // step that adds and removes the children of such pools.
         if self.is_on_every_node(path) && !self.is_named_after_open_node(path) {
             self.agenda.node_changed();
         }
@@ -51,8 +52,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Works like [`Self::member`], but always schedules a check of the groups and the pool above the member. `member`
-    /// does that only from rules version 8 on, and never during follow-up work.
+    /// Mutable access to the member at `path`. It also schedules a check whether the groups and the pool above the
+    /// member can go on, for example by starting their next child. [`Self::member`] schedules that check only from
+    /// rules version 8 on, and never while scheduled work is being done.
     pub fn member_for_review(&mut self, path: &Path) -> &mut Member {
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         self.member(path)
@@ -177,9 +179,11 @@ impl Transition<'_> {
         is_new
     }
 
-    /// Mutable access to a session. Unlike the other accessors, this schedules no follow-up work, because every
-    /// delivery of a message changes a session. No work is missed: code that changes a session's slots or runs also
-    /// changes a member, and code that ends a session also changes its node.
+    /// Mutable access to a session. Unlike the accessors for members and nodes, this schedules no further work, such as
+    /// placing waiting children. That would be wasteful, because every delivery of a message changes a session.
+    ///
+    /// No work is missed. Code that changes a session's slots or runs also changes a member, and code that ends a
+    /// session also changes its node. Those changes schedule the work.
     pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
         self.cluster.0.session_mut(node, id)
     }
@@ -216,8 +220,9 @@ impl Transition<'_> {
         *self.cluster.0 = replace(std::mem::take(self.cluster.0));
         self.colocation.clear();
         self.agenda.add(FollowUp::OfferFreeSlots);
-        // Schedule all work that the new state may need. Rules before version 8 skip this, and so create no children
-        // for pools with `count = "every_node"`. That must stay so, because old logs must replay unchanged.
+        // Schedule every check that the new state may need, such as creating the children of pools with
+        // `count = "every_node"`. Rules before version 8 did not do this, and must still skip it, so that old logs
+        // replay to the same state.
         if self.cluster.follows(RULES_8) {
             self.review_everything();
         }

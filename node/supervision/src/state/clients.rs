@@ -15,8 +15,8 @@ use crate::state::cluster::{ClientRecord, Cluster};
 /// The maximum number of stored replies per client. Beyond it, the oldest reply is dropped.
 pub const REPLIES_KEPT: usize = 1_024;
 
-/// The maximum total size of one client's stored replies, although the newest reply is always kept. It is enough for
-/// the replies to seven batches of sent messages, even if each reply lists every message as a duplicate.
+/// The maximum total size of one client's stored replies, although the newest reply is always kept. The reply to a
+/// batch of sent messages is largest if it lists every message as a duplicate, and seven such replies fit.
 pub const REPLY_BYTES_KEPT: u64 = 1 << 20;
 
 /// The maximum size of the stored replies of all clients. Beyond it, the least recently seen clients lose all replies.
@@ -44,8 +44,8 @@ pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Opti
 /// Stores the reply to a client's request. It drops the client's replies with a sequence number below `lowest`, and
 /// then old replies if the limits on their number or size are exceeded.
 pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
-    // Round down to whole seconds. Clients are kept sorted by `last_seen`, so a busy client then has to be sorted in
-    // again at most once a second.
+    // Round the time of this request down to whole seconds. Clients are kept in sets that are sorted by this time, and
+    // a busy client then changes its position there at most once a second.
     let last_seen = Duration::from_secs(cluster.head.now.as_secs());
     let is_full = cluster.clients.len() >= CLIENTS_KEPT;
     if is_full
@@ -56,7 +56,8 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
     }
     change_client(cluster, client, |record| {
         record.last_seen = last_seen;
-        // Cap `lowest` at this request's sequence number, because the client still waits for this reply.
+        // The client no longer needs the replies below `lowest`, so mark them as forgotten. Never include the reply to
+        // this request, because the client still waits for it.
         record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
         while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
             record.forget_oldest_reply();
@@ -99,11 +100,12 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     change(record);
     let after = (record.last_seen, !record.replies.is_empty());
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
-    // Update `client_ages` and `answered` only if the time of the last request or the presence of replies has changed.
-    // That includes every new client, because it has just got its first reply.
+    // Update the two sets that order clients by their last request: `client_ages` has all clients, and `answered` those
+    // with stored replies. They change only if this client has a new time, or has got its first or lost its last reply.
+    // A new client has always just got its first.
     if before != after {
-        // Usually every client has stored replies, so `answered` equals `client_ages`. Then update only `client_ages`,
-        // and make `answered` a cheap clone of it.
+        // Usually every client has stored replies, so the set of such clients (`answered`) equals the set of all
+        // clients (`client_ages`). Then update only `client_ages`, and make `answered` a cheap clone of it.
         let are_equal = after.1 && answered.len() == client_ages.len();
         if are_equal {
             answered.clear();

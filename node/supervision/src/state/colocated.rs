@@ -84,9 +84,11 @@ impl CachedCounts {
     }
 }
 
-/// The one undrained node that has all runs and reservations below the colocated supervisor `by`, which is the usual
-/// case. This is a shortcut that does not visit every member. If it returns `None`, only the full search of
-/// [`Together`] can tell where the children are.
+/// The node of the children below the colocated supervisor `by`, in the usual case that all their runs and reservations
+/// are on one undrained node. The reservation of the child `asking` is ignored.
+///
+/// This is a shortcut that does not visit every member. If it returns `None`, use [`Together`], which lists the
+/// location of each child.
 pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
     let mut found = None;
     // Colocated children never join others on a drained node.

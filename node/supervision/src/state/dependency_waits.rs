@@ -82,8 +82,9 @@ impl DependencyWaits {
         former
     }
 
-    /// Mutable access to the wait for the dependency `at`. If there is none, this creates one that begins `now`. Do not
-    /// change `wake` through the result, because `timers` would not follow.
+    /// Mutable access to the state shared by the children that wait for the dependency `at`. If there is none, this
+    /// creates one that begins `now`. Do not change its `wake` time through the result, because the sorted set `timers`
+    /// would keep the old time.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
         self.by_dependency
             .entry(at.clone())

@@ -13,8 +13,9 @@ use crate::command::Event;
 
 /// The number of recent events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
-/// The number of older events that are kept beyond [`EVENTS_KEPT`], because they record who made a request. The limit
-/// applies twice: to routine requests that programs make in large numbers, and to all other requests.
+/// Events that record who made a request are kept longer than the last [`EVENTS_KEPT`]. This is the most such older
+/// events for routine requests, which programs make in large numbers. The same number is kept again for all other
+/// requests.
 pub const AUTHORED_KEPT: usize = 1_024;
 /// The number of events in one block. A block is stored and dropped as a whole.
 const BLOCK: usize = 16;
@@ -31,8 +32,9 @@ pub struct EventLog {
     newest: Block,
     /// The events that are older than the last [`EVENTS_KEPT`], but are kept because they record who made a request.
     authored: OrdMap<u64, Arc<Event>>,
-    /// The keys of `authored`, in two sets that are limited separately. Index 1 has the routine events, which programs
-    /// cause in large numbers, and index 0 has the others.
+    /// The numbers of the old events that are kept because they record who made a request. Index 1 has those of routine
+    /// requests, which programs make in large numbers, and index 0 has the others. Each set has its own size limit, so
+    /// that routine events cannot push out the others.
     authored_by_class: [OrdSet<u64>; 2],
 }
 
@@ -81,8 +83,8 @@ impl EventLog {
         self.push_and_forget(event);
     }
 
-    /// Works like [`Self::push`], but a full log drops its oldest event even if that records who made a request. The
-    /// rules before version 7 do that.
+    /// Adds an event, and drops the oldest one if the log is full. Unlike [`Self::push`], this drops it even if it
+    /// records who made a request, as the rules before version 7 require.
     pub(crate) fn push_and_forget(&mut self, event: Arc<Event>) {
         let number = event.number;
         match Arc::get_mut(&mut self.newest) {

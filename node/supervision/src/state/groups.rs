@@ -106,8 +106,8 @@ pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
     nodes.len() > 1
 }
 
-/// The supervisor whose runs all move if any of them moves: the outermost colocated one above `path`, or else a
-/// `one_for_all` parent. It is `None` if the others may move without this run.
+/// The supervisor whose children must all move if the run at `path` moves. That is the outermost colocated supervisor
+/// above `path`, or else its parent if that is `one_for_all`. It is `None` if there is neither.
 pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     let binds = |(level, (_, above)): &(usize, (&Path, &Supervisor))| {
         above.colocate || (*level == 0 && above.strategy == Strategy::OneForAll)

@@ -26,8 +26,9 @@ impl Transition<'_> {
     pub fn conclude(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         let wall = self.wall();
         match self.member(path).history.last_mut() {
-            // The last entry belongs to this escalation, so complete it. An escalation is recognized by its cause
-            // chain, which has the child's crash as a further level.
+            // If the supervisor escalated, its last history entry was added when the escalation began, so complete that
+            // entry. Only an escalation has a cause with several levels: the supervisor's failure, and the child's
+            // crash that led to it.
             Some(last) if cause.levels.len() > 1 && last.cause == *cause => {
                 let last = Arc::make_mut(last);
                 (last.charged, last.payer, last.decision, last.last) = (charged, payer, decision, wall);
@@ -38,8 +39,8 @@ impl Transition<'_> {
 
     /// Adds an entry to the history of a member. It is merged with the previous entry if both are equal.
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
-        // Decide whether entries may be merged although their `payer` texts differ. If a budget was charged, the text
-        // differs each time, so ignore it. Otherwise a different text means that something else was charged.
+        // Equal history entries in a row are merged. Their `payer` text, which says what was charged, must normally
+        // match too. If a restart budget was charged, that text differs with each crash, so it is ignored.
         let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
         // The runs of a job are never merged, so that each keeps its own duration.
         let may_fold = !self.cluster.is_job(path);
@@ -70,16 +71,18 @@ pub(crate) fn history_entry(
 }
 
 /// Whether two history entries may be merged, because they differ only in their time and their run. Escalations are
-/// never merged, because each lists its own crashes. Entries from different nodes are not merged either, because a node
-/// may report only that the standard error is the same as in its own last report.
+/// never merged, because each lists its own crashes.
+///
+/// Entries from different nodes are not merged either. Instead of a run's standard error, a node may report "the same
+/// as in my last report", so the history must keep each node's entry.
 fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
     let [a_cause] = a.cause.levels.as_slice() else { return false };
     let [b_cause] = b.cause.levels.as_slice() else { return false };
     let Cause { path: _, class, message, code, signal, incarnation: _, node, stderr } = a_cause;
     let same_cause = (class, code, signal, node, stderr)
         == (&b_cause.class, &b_cause.code, &b_cause.signal, &b_cause.node, &b_cause.stderr);
-    // For these classes, the cause's message includes how long the run lasted, so it is not compared. For other
-    // classes, the message holds details such as an error, and must match.
+    // After a normal exit, a crash or the loss of a reaper, the cause's message includes how long the run lasted. That
+    // differs each time, so it is not compared. Any other message holds details such as an error, and must match.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);
     let same_kind = message.starts_with(OVER_MEMORY) == b_cause.message.starts_with(OVER_MEMORY);
     same_cause && same_kind && a.charged == b.charged && (timed || *message == b_cause.message)

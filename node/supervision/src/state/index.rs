@@ -89,8 +89,10 @@ impl Index {
         index
     }
 
-    /// The children and groups that an entry of [`Self::waiting`] stands for, in queue order. The entry of a colocated
-    /// supervisor stands for all that wait below it, and any other entry only for itself.
+    /// The children and groups that wait for free slots under the path `entry`, in the order in which they are placed.
+    ///
+    /// A colocated supervisor is queued once, under its own path, for all its waiting children. For such a path this
+    /// returns those children. For any other path it returns only that child or group, if it waits.
     pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Ticket> {
         if cluster.supervisor(entry).is_some_and(|supervisor| supervisor.colocate) {
             return self.due_within(entry).cloned().collect();
@@ -98,8 +100,10 @@ impl Index {
         self.due.get(entry).cloned().into_iter().collect()
     }
 
-    /// The runs that an entry of [`Self::leaving`] stands for, in queue order, and at most `most` of them. The entry of
-    /// a supervisor stands for the runs below it that must leave a drained node together.
+    /// At most `most` of the runs that are queued under the path `entry` to leave a drained node, in queue order.
+    ///
+    /// Runs that must move together are queued once, under the path of their supervisor. For such a path this returns
+    /// those runs. For the path of a process it returns only that run, if it is queued on its own.
     pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
         let supervisor = (!self.to_leave.is_empty()).then(|| cluster.supervisor(entry)).flatten();
@@ -186,8 +190,9 @@ impl Index {
 
     fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         self.to_leave.get_min()?;
-        // For a large group, add up the slots of only its first `LARGE` runs, which is cheaper. Asking for too few
-        // slots is safe, because it only causes an attempt at the move that fails.
+        // Collect the runs that move together, to compute how many free slots make the move worth trying. For a large
+        // group, take only the first `LARGE` runs, which is cheaper. The sum is then too low, but that is safe: at
+        // worst, the move is tried too early and fails.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Ticket { path: path.clone(), ..*leavers.first()? };
         // A run needs no slots on another node if it is temporary or its supervisor is stopping.
@@ -273,22 +278,25 @@ impl Transition<'_> {
         self.stale.unindexed.extend(runs);
     }
 
-    /// Marks the queue entries at and below `top` as out of date, because an operator stopped or started that member.
-    /// Stopped children need no slots, so the colocated supervisors below it now need a different number of slots.
+    /// Call this if an operator has stopped or started the member `top`. It marks the waiting members at and below
+    /// `top`, so that the index computes again how many free slots they need. Stopped children need none, which changes
+    /// the total of a colocated supervisor.
     pub fn reindex_below(&mut self, top: &Path) {
         let index = &self.cluster.index;
         self.stale.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
     }
 
-    /// Marks the index entries of a group's runs on drained nodes as out of date. Call this if the set of members that
-    /// a group restart stops has changed, because those members are left out of the queue of runs that must move.
+    /// Marks the index entries of a group's runs on drained nodes as out of date. A run that a group restart is about
+    /// to stop is not queued to move off its drained node. So call this whenever the set of members that the restart
+    /// stops has changed.
     pub fn reindex_leaving(&mut self, group: &Path) {
         let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
         self.stale.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
-    /// Marks the index entries of all runs that wait to leave a drained node as out of date. Such a run may no longer
-    /// have to leave, or may need a different number of slots.
+    /// Marks the index entries of all runs that wait to leave a drained node as out of date. Call this after a node is
+    /// undrained or the rules version is raised. Such a run may then no longer have to leave, or may need a different
+    /// number of slots.
     pub fn reindex_drained(&mut self) {
         self.stale.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
         self.stale.unindexed.extend(self.cluster.index.turns.leavers().iter().cloned());

@@ -72,14 +72,15 @@ pub struct Mailbox {
     pub sweeps: BTreeMap<Chore, Sweep>,
     /// The highest message number that this mailbox has used or skipped. New messages get higher ones.
     pub named: u64,
-    /// Before version 7 of the rules: the number of entries ever added to `accusations`, which also numbers them.
+    /// Before version 7 of the rules: how often a worker has crashed while it handled several messages. Each such crash
+    /// gets the next number as its key in `accusations`.
     pub accused: u64,
     /// The totals of messages and attempts.
     pub counters: MailboxCounters,
     /// The bytes that count against `max_bytes`.
     pub bytes: u64,
-    /// The value of `bytes` that was last added to the cluster-wide total `mail_bytes`. The total catches up at the end
-    /// of each command, so the two fields differ only during one.
+    /// The size of this mailbox as the cluster-wide total `mail_bytes` counts it. The total is updated at the end of
+    /// each command, so this differs from the true size in `bytes` only during a command.
     pub summed: u64,
     /// The messages that wait or that a worker holds, by number.
     pub messages: NumberMap<Message>,
@@ -93,8 +94,8 @@ pub struct Mailbox {
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
     /// The memory that the entries of `ended_ids` take.
     pub id_bytes: u64,
-    /// The value of `id_bytes` that was last added to the cluster-wide total. The total catches up at the end of each
-    /// command, so the two fields differ only during one.
+    /// The memory for this mailbox's remembered message ids, as the cluster-wide total counts it. The total is updated
+    /// at the end of each command, so this differs from `id_bytes` only during a command.
     pub ids_summed: u64,
     /// The results of messages whose senders wait for a reply, by time and message number.
     pub replies: OrdMap<(Duration, u64), Arc<StoredReply>>,
@@ -131,8 +132,8 @@ pub struct Mailbox {
     /// workers turn messages into dead letters.
     #[serde(default, with = "added::NextLastAttempt")]
     pub next_last_attempt: Duration,
-    /// The mailboxes that the results of this mailbox's workers have filled to more than twice their `max_messages` or
-    /// `max_bytes`. This mailbox delivers nothing until those have space again.
+    /// The mailboxes that this mailbox's workers have filled, with follow-up messages or state, to more than twice
+    /// their `max_messages` or `max_bytes`. This mailbox delivers nothing until those have space again.
     #[serde(default, with = "added::OverfullTargets")]
     pub overfull_targets: BTreeSet<Path>,
     /// The order of the messages of each key, and the state of the keys.
@@ -441,8 +442,8 @@ pub struct WorkerRun {
 pub struct Strike {
     /// The number of the message.
     pub message: u64,
-    /// The value of the message's `life` at the time of the crash. A redrive raises that value, and the crash is then
-    /// no longer charged to the message.
+    /// 1 plus the number of times that the message had been redriven when the worker crashed. If the message is
+    /// redriven again, its own count no longer matches, and this crash is not charged to it.
     pub life: u32,
     /// The number of crashes for which it is still undecided whether the message or the worker is charged.
     pub crashes: u32,
@@ -672,7 +673,8 @@ pub struct Failures {
 /// The state that limits how often a mailbox adds events about dead letters and sick workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventThrottle {
-    /// The number of events about dead letters since the last reset.
+    /// The number of events about dead letters since the last ten minutes without one. The higher it is, the longer the
+    /// next such event is delayed.
     pub events: u32,
     /// The earliest time for the next event about dead letters.
     pub next: Duration,

@@ -18,7 +18,8 @@ pub struct JobState {
     pub deadline: Option<Duration>,
     /// Whether an operator has paused the schedule.
     pub paused: bool,
-    /// The last two scheduled times that should have started a run, the older one first. Missing ones are 0.
+    /// The last two times at which the job's schedule was due, the older one first. An entry is 0 if the schedule has
+    /// not been due that often yet.
     pub last_times: [u64; 2],
     /// When the last successful run ended.
     pub last_success: Option<u64>,

@@ -32,7 +32,8 @@ pub struct Member {
     pub delays: u32,
     /// The number of runs in a row that ended with the backoff at its cap.
     pub at_cap: u32,
-    /// The number of runs in a row that failed to start or whose reaper died, without a charge to any restart budget.
+    /// The number of runs in a row that failed to start or whose reaper died. These may be the node's fault, so the
+    /// first few are not charged to a restart budget.
     pub unpaid: u32,
     /// The number of restarts that a budget was charged for, by the class of their cause.
     pub restarts: BTreeMap<CauseClass, u64>,
@@ -509,8 +510,10 @@ impl Member {
         }
     }
 
-    /// Lets a member that is down be started by its supervisor again. If the member is a supervisor that is still
-    /// stopping, `replaces` is called with what it would do after the stop. If that returns true, it restarts instead.
+    /// Clears the reason why a member is down, such as an operator's stop, so that its supervisor may start it again.
+    ///
+    /// A supervisor that is still stopping has a planned next step, such as staying down. If `replaces` returns true
+    /// for that step, the supervisor restarts instead.
     pub(crate) fn let_run(&mut self, replaces: fn(&Then) -> bool) {
         match &mut self.body {
             Body::Process(Process { phase: ProcessPhase::Down(why), .. })

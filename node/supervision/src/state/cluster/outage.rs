@@ -11,8 +11,9 @@ use super::{Run, Stage};
 /// The state that decides what happens to a run if its node is cut off from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOutage {
-    /// Two times that bound how long the run outlives a disconnect: its `stop_after`, and the longest `shutdown`
-    /// timeout that its node may have received. It is `None` for `on_disconnect = "continue"`.
+    /// The run's `stop_after`, and its `shutdown` timeout. A disconnected node signals the run after the first time,
+    /// and kills it once the second has passed too. If new specs have changed `shutdown`, the longest value is kept. It
+    /// is `None` for `on_disconnect = "continue"`.
     pub stop_after: Option<(Duration, Duration)>,
     /// The cluster time from which the run counts as ended. It is set, with a timer, while the run is unreachable.
     pub lost_at: Option<Duration>,

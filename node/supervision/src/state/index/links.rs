@@ -7,7 +7,8 @@ use pando_protocol::spec::TreeSpec;
 use crate::state::cluster::Cluster;
 use crate::state::subtree::{entries_within, upwards};
 
-/// The index, which is derived from the specs of all trees.
+/// An index of the members that depend on each member, and of the pools that run on every node. It is derived from the
+/// specs of all trees.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     /// For each dependency, the members whose `after` names it.
@@ -46,7 +47,8 @@ fn on_every_node(spec: &TreeSpec) -> impl Iterator<Item = Path> {
 }
 
 impl Cluster {
-    /// The members outside `member` whose `after` names it, something below it, or a supervisor above it.
+    /// The members that depend on `member`, and are not below it. Their `after` setting names `member`, a member below
+    /// it, or a supervisor above it.
     pub(crate) fn dependents_of<'c>(&'c self, member: &'c Path) -> impl Iterator<Item = &'c Path> {
         let all = &self.index.links.dependents;
         let above = (!all.is_empty()).then(|| upwards(member).skip(1)).into_iter().flatten();

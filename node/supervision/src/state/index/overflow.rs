@@ -1,9 +1,9 @@
 //! Indexes the children that wait for slots while their colocated siblings already run. This happens, for example, if a
 //! colocated pool is scaled beyond the capacity of its node.
 //!
-//! Each restart of a running sibling changes the supervisor's entry in the cluster-wide queue. So each colocated
-//! supervisor has its own queue, which groups the waiting children by what they need. That entry can then be computed
-//! without visiting each waiting child.
+//! The cluster-wide placement queue records how many slots such a supervisor needs, and computes that again after each
+//! restart of a running sibling. Visiting every waiting child each time would be slow. So each colocated supervisor
+//! keeps its waiting children grouped by what they need, and the computation visits each of these groups only once.
 
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};

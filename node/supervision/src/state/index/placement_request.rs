@@ -16,9 +16,11 @@ use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
 use crate::state::queries::{free, has_its_last_run, is_to_run};
 
-/// The free slots that must exist before it is worth trying to place a child or group. Each [`Piece`] is a block of
-/// slots on one node, paired with how many such blocks are needed. The piece with the most labels comes first. The
-/// default request is empty and is always met.
+/// The free slots that must exist before it is worth trying to place a child or group, such as "three times 2 slots on
+/// a node with the label `gpu`". Each [`Piece`] is a block of slots on one node, paired with how many such blocks are
+/// needed.
+///
+/// The piece with the most labels comes first. The default request is empty and is always met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlacementRequest(Vec<(Piece, u64)>);
 
@@ -113,8 +115,9 @@ impl PlacementRequest {
         pieces.chain([Piece::of(cluster, &all, None)]).map(Self::from).collect()
     }
 
-    /// The request for a single node that can take the processes in `paths` and also meet all requests in `others`.
-    /// Each of those requests comes with the number of times that it must be met.
+    /// Adds up needs for slots, labels and abilities into one request that a single node must meet. It covers the
+    /// processes in `paths` and the requests in `others`. Each of those requests comes with the number of children that
+    /// have it.
     pub fn on_one_node<'a>(
         cluster: &Cluster,
         paths: impl Iterator<Item = &'a Path>,
@@ -141,8 +144,8 @@ impl PlacementRequest {
         )
     }
 
-    /// A dummy request that serves as the start of a range search in a sorted map. It sorts before every real request
-    /// whose first [`Piece`] requires these labels.
+    /// A dummy request for no slots on a node with these labels. Requests are sorted by labels first and then by slots.
+    /// So a range search that starts at the dummy finds the requests for these labels, the smallest first.
     pub fn least_with(labels: &[Label]) -> Self {
         Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])
     }

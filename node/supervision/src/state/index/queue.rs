@@ -76,12 +76,14 @@ impl RequestQueue {
         entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
     }
 
-    /// Begins an iteration over the current entries of the queue, which yields only those that free slots may fit.
+    /// Begins an iteration over the waiting members in queue order. It skips the members for which no node has enough
+    /// free slots.
     pub fn pass(&self, cluster: &Cluster) -> Pass {
         let mut requests = BTreeSet::new();
         if let Some((least, _)) = self.lines.get_min() {
-            // Always include the smallest request. If there is an empty request, it is that one, and it is met even if
-            // no node is up. The search by node below would miss it.
+            // Collect the placement requests that some node may meet. A request for no slots at all is met even if no
+            // node is up, so the search through the nodes below could miss it. Such a request sorts first, so always
+            // include the first one.
             requests.insert(least);
             open_nodes(cluster).for_each(|(_, node)| self.find_requests(node, &mut Vec::new(), &mut requests));
         }
@@ -96,10 +98,12 @@ impl RequestQueue {
         }
     }
 
-    /// Adds to `found` the requests that `node` may be able to meet, judging by the first `Piece` of each.
+    /// Adds to `found` the placement requests for which `node` may have the labels and the free slots. If a request
+    /// asks for several blocks of slots, only the first is checked.
     ///
-    /// A call handles the requests that require exactly `labels`, and then recurses with each further label of the node
-    /// appended. So it never visits requests for labels that the node lacks.
+    /// One call handles the requests that require exactly `labels`, and then recurses with each further label of the
+    /// node appended. For a node with the labels `a` and `b`, that visits `[]`, `[a]`, `[a, b]` and `[b]`. So requests
+    /// for labels that the node lacks cost no time.
     fn find_requests<'a>(
         &'a self,
         node: &Node,
@@ -128,8 +132,9 @@ impl RequestQueue {
 /// One iteration over a [`RequestQueue`] in queue order. It skips the entries for which too few slots are free.
 pub(crate) struct Pass {
     lines: OrdMap<Arc<PlacementRequest>, OrdSet<Ticket>>,
-    /// The next entry of each sub-queue, with the placement request that all entries of that sub-queue share. A
-    /// sub-queue is dropped from here once it is exhausted or its request is not met.
+    /// The members that the iteration may yield next, sorted by their position in the queue. Of the members that need
+    /// the same slots and labels, only the first is listed, together with that need. If the nodes cannot meet the need,
+    /// all those members are skipped at once.
     heads: BTreeSet<(Ticket, Option<Arc<PlacementRequest>>)>,
     last: Option<Ticket>,
     /// The only node whose free slots count. It is `None` if all nodes count.

@@ -23,7 +23,7 @@ const FEW: usize = 12;
 /// The kind of child that a search looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sought {
-    /// The first child that later members of a group have to wait for.
+    /// The first child that keeps the later members of its group from starting, usually because it is not ready yet.
     FirstUnsettled,
     /// The last child that is not down.
     LastUp,
@@ -48,8 +48,9 @@ impl Sought {
 #[derive(Clone, Default)]
 pub(crate) struct Candidates {
     searches: OrdMap<(Path, Sought), OrdSet<usize>>,
-    /// The positions of the children that may still run under a session that shuts down, by supervisor and session.
-    /// This must be cleared if such a session gains a run.
+    /// A cache for finding the next child to stop on a node that shuts down. For each supervisor and session, it holds
+    /// the positions of the children that may still have a run in that session. Positions are only ever removed, so
+    /// clear the cache if such a session gains a run.
     pub shutdowns: OrdMap<Path, OrdMap<SessionId, OrdSet<usize>>>,
 }
 
@@ -100,8 +101,9 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// Finds a child of the supervisor at `path` like `find_child`, but only reads the cache of earlier searches.
-    /// Reports use this between commands, when the cache is up to date.
+    /// Finds the child of the supervisor at `path` that `sought` describes, such as the first that is not ready. It
+    /// skips the children that earlier searches have ruled out, but does not update that cache. So call it only between
+    /// commands, as reports do, when the cache is up to date.
     pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
         let children = &self.supervisor(path)?.children;
         let mut ids: Box<dyn DoubleEndedIterator<Item = _>> =

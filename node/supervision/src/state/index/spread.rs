@@ -88,8 +88,9 @@ fn next_node(process: &Process) -> Option<&NodeName> {
     process.reservation.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
 }
 
-/// The node to which a run is planned to move. Unlike `Run::destination`, this is also set while the run is stopping.
-/// Stopping a run does not update the per-node counts of this index, so the result must not change then.
+/// The node to which a run is planned to move. Unlike `Run::destination`, this still returns that node once the run is
+/// stopping. The index counts children by this node and is not updated when a run begins to stop, so a different result
+/// would make its counts wrong.
 fn planned_node(run: &Run) -> Option<&NodeName> {
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
@@ -136,7 +137,8 @@ impl Cluster {
         self.index.spread.incoming.get(node).copied().unwrap_or(0)
     }
 
-    /// For each of `nodes`, the number of this child's siblings on the nodes that share its value of the label `key`.
+    /// For each of `nodes`, the number of this child's siblings on all nodes that have the same value of the label
+    /// `key`. For the key `zone`, that is the number of siblings in each node's zone.
     pub(crate) fn siblings_near(&self, path: &Path, key: &str, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
         let Spread { children, counts, .. } = &self.index.spread;
         let own = children.get(path).map(|(_, node)| node);

@@ -11,8 +11,8 @@ use crate::state::cluster::{Cluster, DownReason, FileArrival, Member, ProcessPha
 use crate::state::subtree::within;
 use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
 
-/// The index for planned restarts and moves. Each entry is derived from one member, except that `due` is derived from
-/// the other entries.
+/// An index of the runs that wait for a planned restart or move, and of the unavailable pool workers that may hold them
+/// up. It is derived from the members, and is updated whenever one changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Turns {
     away: OrdSet<Path>,
@@ -86,8 +86,9 @@ impl Turns {
         if self.is_idle() && self.due.is_empty() {
             return;
         }
-        // Update `due` for each changed member and for its parent. The parent may be the pool of a worker that was just
-        // deleted, and `pool_of` would no longer find that pool.
+        // Check again where a planned restart or move may begin, for each changed member and for its parent. The parent
+        // is included because the member may be a pool worker that was just deleted. Its pool can then be found only by
+        // its path.
         let takers = changed.flat_map(|path| [Some(path.clone()), path.parent()]).flatten();
         for at in BTreeSet::from_iter(takers) {
             let has_room = || within(&self.away, &at).nth(pace_of(cluster, &at).at_once as usize - 1).is_none();
