@@ -104,7 +104,8 @@ impl Client {
         })
     }
 
-    /// Sends from this endpoint, which must come from [`quic::bind_dialler`]. Pando's simulator needs this.
+    /// Makes the client use this local QUIC socket instead of binding its own. The socket must come from
+    /// [`quic::bind_dialler`]. Pando's simulator needs this.
     #[doc(hidden)]
     #[must_use]
     pub fn with_socket(mut self, endpoint: Endpoint) -> Self {
@@ -159,8 +160,8 @@ impl Client {
         self.call_patiently(call, limit, limit).await
     }
 
-    /// Works like [`Self::call`], but keeps waiting beyond `limit` while the node shows signs of life. The whole call
-    /// takes no longer than `at_most`.
+    /// Sends one request and returns the reply, with the same retries as [`Self::call`]. It keeps waiting beyond
+    /// `limit` while the node shows signs of life, but no longer than `at_most` in total.
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
         let deadlines = Deadlines { until, latest: until + at_most.saturating_sub(limit) };
@@ -239,8 +240,9 @@ impl Client {
         self.change_patiently(change, limit, limit).await
     }
 
-    /// Works like [`Self::change`], but keeps waiting beyond `limit` while the node shows signs of life, up to
-    /// `at_most` in total. A slow disk or network then delays the change instead of making it fail.
+    /// Applies a change at most once, with the same retries as [`Self::change`]. It keeps waiting beyond `limit` while
+    /// the node shows signs of life, up to `at_most` in total. A slow disk or network then delays the change instead of
+    /// making it fail.
     pub async fn change_patiently(
         &self,
         change: Change,
@@ -513,8 +515,8 @@ const ASK_OTHERS_LIMIT: Duration = Duration::from_secs(5);
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
 /// The time limit for dialling a further endpoint after one has answered that it is busy or has no leader, for example.
 const SECOND_DIAL: Duration = Duration::from_secs(1);
-/// After this time, the client gives up one attempt to send a change, unless the node shows signs of life. A node that
-/// hangs then leaves time to try other nodes.
+/// The time limit for one attempt to send a change, unless the node shows signs of life. It is short, so that the
+/// client still has time to try other nodes if one hangs.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// The pause between two attempts of a change. An election takes a few hundred milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);

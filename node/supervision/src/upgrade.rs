@@ -17,7 +17,9 @@ impl Transition<'_> {
             }
             self.cluster.records().head.rules = version;
             if ends_legacy_mail {
-                // Deliver now, because no follow-up work runs on a backup that is being restored.
+                // The conversion above may have released messages, so deliver them to workers now. Delivery normally
+                // happens at the end of a command, but that step is skipped if this state is a backup that is being
+                // upgraded for a restore.
                 self.mail().deliver_changed();
             }
             // Check every tree, node, member and mailbox once, because older versions may have left work undone. For

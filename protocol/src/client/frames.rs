@@ -130,12 +130,12 @@ impl FrameReader {
         Ok(Some(codec::decode::<T, FRAME_LIMIT>(&body)?))
     }
 
-    /// Works like [`Self::next`], but the end of the stream is the error [`FrameError::Ended`].
+    /// Reads and decodes the next frame. If the stream ends instead, this fails with [`FrameError::Ended`].
     pub async fn expect<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
         self.next().await?.ok_or(FrameError::Ended)
     }
 
-    /// The next body without decoding it, or `None` if the stream was finished between two frames.
+    /// Reads the next frame and returns its undecoded body, or `None` if the stream was finished between two frames.
     pub async fn next_body(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(body) = self.buffer.take()? {
@@ -257,13 +257,13 @@ impl FrameWriter {
 
     /// Gives the stream the send priority of this channel.
     pub fn rank(&self, channel: Channel) {
-        // This fails only if the stream was already finished or reset.
+        // Ignore the error, which only means that the stream was already finished or reset.
         let _ = self.stream.set_priority(channel.rank());
     }
 
     /// Ends the stream. The written data still arrives as long as the connection lives.
     pub fn finish(&mut self) {
-        // This fails only if the stream was already finished or reset.
+        // Ignore the error, which only means that the stream was already finished or reset.
         let _ = self.stream.finish();
     }
 
@@ -295,8 +295,8 @@ fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
     Ok(older)
 }
 
-/// Opens a stream for a channel. This waits for as long as the other side allows no more streams, so call it with a
-/// timeout.
+/// Opens a QUIC stream, and sends the byte that names its purpose (`channel`). This waits for as long as the other side
+/// allows no more streams, so call it with a timeout.
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
     let (mut send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     send.write_all(&[channel as u8]).await?;

@@ -227,7 +227,8 @@ impl Identity {
         Self::from_files(&IdentityFiles::read(folder)?)
     }
 
-    /// Works like [`Self::load`] for files that were already read.
+    /// Builds an identity from the contents of the CA, certificate and key files. It checks that they belong together
+    /// and are valid now.
     pub fn from_files(files: &IdentityFiles) -> Result<Self, IdentityError> {
         let folder = files.folder.as_path();
         let file = |name: &str| folder.join(name);
@@ -364,7 +365,8 @@ pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
     }
 }
 
-/// Works like [`made_at`] for the peer of a connection.
+/// When the certificate of a connection's peer was made, in milliseconds since the Unix epoch. It is 0 if that is
+/// unknown.
 pub fn peer_made_at(connection: &quinn::Connection) -> u64 {
     let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
     shown.map_or(0, |chain| made_at(&chain))

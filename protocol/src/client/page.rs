@@ -114,7 +114,8 @@ impl PageResponse {
         self
     }
 
-    /// Sets a login cookie, or removes it if `secret` is empty. The browser sends it only to the folder of the pages.
+    /// Sets a login cookie, or removes it if `secret` is empty. The cookie has no `Path` attribute, so the browser
+    /// sends it only to URLs in the same directory as this page, or below it.
     pub fn with_cookie(self, name: &str, secret: &str, is_tls: bool) -> Self {
         let secure = if is_tls { "; Secure" } else { "" };
         let end = if secret.is_empty() { "; Max-Age=0" } else { "" };

@@ -88,7 +88,8 @@ impl Member {
         matches!(&self.body, Body::Supervisor(supervisor) if supervisor.max_children.is_some())
     }
 
-    /// Whether the member is a spare worker of a pool.
+    /// Whether the member is an extra worker (`update.extra`). A pool runs such workers to keep up its capacity while
+    /// its regular workers are updated, restarted or moved.
     pub fn is_spare(&self) -> bool {
         self.process().is_some_and(|process| process.is_spare)
     }
@@ -106,8 +107,8 @@ impl Cluster {
         children.filter(|id| self.member(&template.child(id)).is_some_and(|member| !member.removed))
     }
 
-    /// Expands a pool or a template into the spec of a supervisor. A template's children are those that it has spawned
-    /// so far.
+    /// Returns the supervisor spec for a pool, or for a template, whose children are spawned on demand. For a template,
+    /// that spec lists the children that have been spawned so far.
     pub(crate) fn expanded(&self, path: &Path, child: &ChildSpec) -> Option<SupervisorSpec> {
         match child.template() {
             Some(_) => child.with_workers(self.spawned_below(path).cloned()),

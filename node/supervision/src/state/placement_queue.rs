@@ -38,7 +38,8 @@ impl PlacementQueue {
         self.waiting.remove(&(order, path.clone()));
     }
 
-    /// The supervisors that a new spec has colocated, and whose children still wait for a node that can take them all.
+    /// The supervisors to which a new spec has added `colocate`, but whose children still run on different nodes. They
+    /// wait for one node that can take all those children.
     pub fn apart(&self) -> &OrdSet<Path> {
         &self.apart
     }
@@ -61,7 +62,8 @@ impl PlacementQueue {
         self.paused_until = self.paused_until.max(Some(until));
     }
 
-    /// The large groups that have just failed to find free slots.
+    /// The current retry delay, with the large groups that have just found no free slots. Placement skips those groups
+    /// until the delay ends, because each attempt to place a large group is slow.
     pub fn retry(&self) -> Option<&PlacementRetry> {
         self.retry.as_ref()
     }
@@ -76,8 +78,8 @@ impl PlacementQueue {
         self.retry_from(now).waiting.insert(group);
     }
 
-    /// Records that a large group has found no slots outside its drained node. Moves off drained nodes then wait until
-    /// the retry delay ends.
+    /// Records that a large group cannot leave its drained node, because the other nodes lack free slots. Placement
+    /// then postpones moves off drained nodes for up to [`RETRY_DELAY`], so that it does not repeat the search at once.
     pub(crate) fn delay_moves(&mut self, now: Duration) {
         self.retry_from(now).drains = true;
     }

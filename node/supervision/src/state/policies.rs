@@ -34,9 +34,9 @@ impl Cluster {
         self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    /// If `path` is an extra worker (`update.extra`) that runs its pool's old spec, returns the rolling update's entry
-    /// for a regular worker with that spec. The extra worker has no entry of its own, but must wait for the same
-    /// dependencies.
+    /// Finds the rolling update's record that says which dependencies an extra worker (`update.extra`) waits for. An
+    /// extra worker that runs its pool's old spec has no record of its own, so this returns that of a regular worker
+    /// with the same spec. It is `None` for any other process.
     fn part_of_old_spare(&self, path: &Path) -> Option<&Replacement> {
         if self.rollouts.processes().is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! Queries about one member or node that several groups of rules share.
+//! Questions about one member or node that several parts of the state machine ask, such as whether a member will run.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
@@ -8,8 +8,8 @@ use crate::state::cluster::{
 };
 
 /// Whether a member runs or will run. This is false if the member or a supervisor above it was stopped by an operator,
-/// is being removed, or has ended for good. An end is final only while the member's supervisor is up, because a
-/// supervisor that starts again also starts its ended children.
+/// is being removed, or has ended for good. A member that has ended while its supervisor is not up may still run,
+/// because the supervisor starts all its children when it starts again.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule | DownReason::Failed));
@@ -100,12 +100,13 @@ pub(crate) fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
     cluster.nodes.get(node).is_some_and(|node| node.drained)
 }
 
-/// The slots of a node that neither a run nor a reservation takes.
+/// The number of free slots on a node. They are neither used by a run nor reserved for the next run of a child.
 pub fn free(node: &Node) -> u64 {
     u64::from(node.slots).saturating_sub(used(node))
 }
 
-/// The slots that runs and reservations take. This includes older sessions of the node, whose children may still run.
+/// The number of slots on a node that runs use, or that are reserved for the next run of a child. This includes older
+/// sessions of the node, whose children may still run.
 pub(crate) fn used(node: &Node) -> u64 {
     node.sessions.values().map(|session| u64::from(session.used)).sum()
 }

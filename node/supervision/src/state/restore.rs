@@ -19,13 +19,13 @@ pub struct UnfinishedRestore {
 /// The progress of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
-    /// The id by which the steps of the restore refer to the backup.
+    /// The id of the backup. A restore takes many requests, and they use this id to say which backup they belong to.
     pub backup: u64,
     /// The number of pieces that have arrived.
     pub pieces: u64,
     /// The cluster time of the latest step.
     pub at: Duration,
-    /// When the backup was saved. This is set only if a single tree is restored.
+    /// When the backup was saved, if only one tree is restored from it. It is `None` if the whole cluster is restored.
     #[serde(default, with = "added::TreeRestore")]
     pub of_tree: Option<BackupMoment>,
 }

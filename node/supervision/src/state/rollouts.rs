@@ -32,7 +32,7 @@ pub struct Rollout {
     pub is_revert: bool,
     /// Why the update has halted, if it has.
     pub halted: Option<String>,
-    /// The cluster time at which the rules must check the update again.
+    /// The cluster time at which a timer makes the state machine check this rolling update again.
     pub wake: Option<Duration>,
 }
 
@@ -54,14 +54,16 @@ pub struct Replacement {
     /// How many runs of the new version have ended in a row before they were ready.
     #[serde(default, with = "added::UnreadyRuns")]
     pub unready_runs: u32,
-    /// The dependencies in the new spec that the process ignores while it still runs its old version. They are those
-    /// that the new spec adds, and those that had already finished successfully when the new spec was applied.
+    /// The dependencies (`after`) of the new spec that the process does not wait for while it still has its old
+    /// version. A dependency is listed if the new spec adds it, or if it had already finished successfully when that
+    /// spec was applied.
     #[serde(default, with = "added::ExcusedDependencies")]
     pub excused: BTreeSet<Path>,
 }
 
 impl Replacement {
-    /// The entry for a process that has not failed in any way yet.
+    /// Creates the record of one process in a rolling update, with no failures counted yet. `scope` is the member that
+    /// has the key `update`.
     pub fn new(scope: Path, order: u32, stage: ReplacementStage) -> Self {
         Self { scope, order, stage, relapses: 0, old_run: None, unready_runs: 0, excused: BTreeSet::new() }
     }
@@ -145,7 +147,7 @@ impl Rollouts {
         &self.timers
     }
 
-    /// The stage of a process, if an update covers it.
+    /// How far the rolling update of a process has come. It is `None` if the process is not part of an update.
     pub fn stage(&self, path: &Path) -> Option<ReplacementStage> {
         self.processes.get(path).map(|replacement| replacement.stage)
     }

@@ -17,7 +17,8 @@ pub struct ScheduledMail {
     pub messages: OrdMap<u64, (u64, Content)>,
     /// The due time and the number of each message.
     pub by_time: OrdSet<(u64, u64)>,
-    /// The time of the mailbox's entry in [`Timetable::mailboxes`].
+    /// The due time under which [`Timetable::mailboxes`] currently lists this mailbox. It is stored here so that the
+    /// old entry can be found and removed when that time changes.
     pub(crate) timer: Option<u64>,
 }
 
@@ -171,9 +172,11 @@ impl Timetable {
         self.by_handled.remove(&(old.position.latest(), id.clone()));
     }
 
-    /// Updates the time at which the timetable wakes a mailbox for its first scheduled message. During a bulk
-    /// operation, such as a purge or a cancellation, the mailbox is not woken. A message that entered the queue then
-    /// could escape the cancellation of scheduled messages, or be deleted by an earlier purge of the queue.
+    /// Sets the timer of a mailbox to the due time of its first scheduled message.
+    ///
+    /// The mailbox gets no timer while a bulk operation runs, so that no scheduled message moves into its queue
+    /// meanwhile. A cancellation of scheduled messages would miss such a message, and a purge of the queue could delete
+    /// it by mistake.
     pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
         let new = mailbox.scheduled.by_time.get_min().map(|(due, _)| *due).filter(|_| mailbox.sweeps.is_empty());
         let old = std::mem::replace(&mut mailbox.scheduled.timer, new);
@@ -192,8 +195,8 @@ impl Timetable {
 pub struct ScheduleStep {
     /// The schedule to advance.
     pub id: ScheduleId,
-    /// The position that the leader saw. The step applies only if the schedule still has this position, so a repeated
-    /// step cannot fire the same scheduled time twice.
+    /// The schedule's progress as the leader saw it when it decided to advance the schedule. The decision is ignored if
+    /// the progress has changed since, so applying it twice cannot fire the same scheduled time twice.
     pub from: SchedulePosition,
     /// The position after the step.
     pub to: SchedulePosition,

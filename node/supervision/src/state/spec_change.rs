@@ -14,8 +14,8 @@ pub(crate) struct Compared {
     pub keys: Vec<String>,
 }
 
-/// The members that do not follow a new spec at once, while that spec is being applied. They either start later, or
-/// keep their old spec for a rolling update.
+/// Temporary state that is used while a new spec is being applied. It lists the added members whose start is postponed,
+/// and the processes that keep their old spec until a rolling update reaches them.
 #[derive(Default)]
 pub(crate) struct SpecChange {
     /// The members that the new spec adds, and that may start only after the tree's removed members have ended.

@@ -61,7 +61,8 @@ impl WorkingState<'_> {
         }
     }
 
-    /// Marks the current spec of a tree as complete if no update of that tree is left.
+    /// Records in a tree's spec history that its current spec is fully rolled out, unless a rolling update of that tree
+    /// is still unfinished.
     pub fn note_completion(&mut self, tree: &TreeName) {
         if entries_within(self.rollouts.scopes(), &Path::root(tree)).next().is_none() {
             self.edit_current_spec(tree, |kept| kept.is_complete = true);

@@ -92,7 +92,8 @@ impl<'a> Transition<'a> {
         ));
     }
 
-    /// Works like [`Self::report`] for an event without a path or a node.
+    /// Adds an event about the whole cluster, so it names no path or node. The event stores only structured facts, from
+    /// which its text is generated when it is read.
     pub fn report_about_cluster(&mut self, facts: EventFacts) {
         self.events.push(self.cluster.0.add_event(facts.kind(), None, None, String::new(), Some(facts), self.wall));
     }

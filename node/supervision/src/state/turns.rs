@@ -41,8 +41,8 @@ pub(crate) fn pool_of<'c>(cluster: &'c Cluster, worker: &Path) -> Option<&'c Pat
     cluster.above(worker).next().filter(|(_, above)| above.is_pool).map(|(pool, _)| pool)
 }
 
-/// The pool of `path` if it is a worker, and otherwise `path` itself. Planned restarts and moves are limited to a few
-/// at a time within this member.
+/// Returns the member within which planned restarts and moves are limited to a few at a time. For a worker of a pool,
+/// that is the pool. For any other child, it is the child itself.
 pub(crate) fn turn_taker(cluster: &Cluster, path: &Path) -> Path {
     pool_of(cluster, path).unwrap_or(path).clone()
 }
@@ -154,8 +154,10 @@ pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'
     Some((&cluster.process(path)?.spec, part))
 }
 
-/// Finds a run on the same node that depends on `run`, and so has to leave a drained node before it. Returns `None` if
-/// the group of `run` is part of a dependency cycle, because the groups would wait for each other forever.
+/// Finds a run on the same node that depends on `run`. During a drain, that run has to leave the node first.
+///
+/// Returns `None` if the group of `run` and other children on the node depend on each other in a cycle. Each would
+/// otherwise wait forever for the other to leave.
 fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> {
     cluster.dependents_of(path).next()?;
     let here = &cluster.session(&run.node, run.session)?.assigned;

@@ -39,7 +39,8 @@ const SPACING: Duration = Duration::from_millis(100);
 /// children that still wait. Starting 10,000 children then takes half a minute.
 const LONG_LINE: usize = 50;
 
-/// Updates the dependency waits that involve the changed members, and releases the runs that may start now.
+/// Starts the runs that waited for a dependency (`after`) and may now go ahead. It checks only the `changed` members,
+/// their supervisors and their dependencies.
 pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
     let mut dispatcher = Dispatcher { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
     for path in changed {
@@ -48,9 +49,9 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         let related = upwards(path).chain(cluster.dependencies(path));
         dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
     }
-    // Also check each dependency whose trial start (the child that starts first to test it) has changed. The loop above
-    // misses it if that child no longer lists the dependency, because the child has a new spec or the dependency is a
-    // job that has succeeded.
+    // When a dependency becomes ready, one waiting child starts first to test it. If that child has changed, check the
+    // dependency too. The loop above finds only the child's current dependencies, and the tested one may no longer be
+    // among them, for example after a new spec.
     let cluster = &dispatcher.change.cluster;
     if cluster.follows(RULES_8) {
         for (at, wait) in cluster.dependency_waits.by_dependency() {
@@ -74,9 +75,9 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(format!("nobody: its dependency {missing} is not ready"));
     }
-    // Children often crash because of a dependency's outage before Pando notices that outage. So a crash is not charged
-    // if other children began to wait for the same dependency after this run had started. Runs that started during that
-    // wait are still charged.
+    // A dependency's outage often crashes children before Pando notices it. If other children began to wait for the
+    // same dependency after this run became ready, assume such an outage and do not charge the crash. A run that became
+    // ready after they began to wait is still charged.
     let Stage::Ready { at: started, .. } = run.stage else { return None };
     let began_later =
         |needed: &Path| cluster.dependency_waits.by_dependency().get(needed).is_some_and(|wait| wait.since > started);

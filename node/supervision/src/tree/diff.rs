@@ -130,7 +130,8 @@ fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) 
     };
     let earlier = within(&cluster.index.removed, root).find(|path| runs(path) && !added.contains(path));
     for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Added || converts(one)) {
-        // New workers of a running pool cannot be a renamed child, so they do not wait for earlier removals.
+        // An added member normally waits until the members that earlier specs removed have ended, because it may be one
+        // of them under a new name. A new worker of a running pool cannot be, so it skips that wait.
         let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
         let scales_up = parent.is_some_and(|parent| parent.is_pool && parent.is_up());
         one.waits_for = now.as_ref().or(earlier.filter(|_| !scales_up)).cloned();

@@ -63,8 +63,9 @@ impl Transition<'_> {
         member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
         member.delays = member.delays.saturating_add(1);
         member.unpaid = 0;
-        // Count the restart by how the member's run ended. The chain of causes names the member more than once if its
-        // own budget is spent too, so take the innermost entry, which is the original cause.
+        // Count the restart in the member's statistics, under the original cause of its end. The chain of causes may
+        // name the member twice: for its crash, and for the restart budget that this crash has exhausted. The last of
+        // these entries is the crash.
         if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
             *member.restarts.entry(own.class).or_default() += 1;
         }
@@ -112,8 +113,9 @@ impl Transition<'_> {
         self.restart_supervisor(path, &parent, cause, was_up);
     }
 
-    /// Handles a child that has ended by itself and will not restart. If the child is significant, its supervisor may
-    /// end too, as the key `auto_shutdown` demands.
+    /// Handles a child that has ended by itself and will not restart. If the child's spec sets `significant`, its
+    /// supervisor may shut down too. The supervisor's `auto_shutdown` says whether one such child must end for that, or
+    /// all of them.
     pub fn significant_ended(&mut self, child: &Path) {
         let Some(path) = child.parent() else { return };
         if !self.member(child).significant || !self.supervisor(&path).is_up() {

@@ -181,8 +181,9 @@ impl Transition<'_> {
             let id = ScheduleId { mailbox: path, cron, zone, twin: 0, is_of_job: true };
             let position = match known {
                 Some((same, known)) if same == id => known.position.clone(),
-                // A new or edited schedule begins now, or after the last time that the old schedule has handled, if
-                // that is later. An earlier leader's clock may have been ahead, and no time may fire twice.
+                // For a new or edited schedule, only times after now may fire. If the old schedule has already handled
+                // a later time, because an earlier leader's clock was ahead, begin after that time instead. Otherwise
+                // it could fire twice.
                 other => {
                     let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall());
                     SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }

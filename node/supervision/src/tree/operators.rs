@@ -95,8 +95,8 @@ impl Transition<'_> {
                     self.stop_supervisor(path, Then::Down(DownReason::Held));
                 }
                 SupervisorPhase::Down(reason) => *reason = DownReason::Held,
-                // Nothing is left to do. A supervisor that is already stopping sees the operator's stop in its `hold`
-                // field once all its children are down.
+                // A failed supervisor has nothing left to stop. One that is already stopping checks for an operator's
+                // stop once all its children are down, and then stays down.
                 SupervisorPhase::Stopping { .. } | SupervisorPhase::Failed(_) => {}
             },
         }
@@ -104,7 +104,7 @@ impl Transition<'_> {
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Stopped)])
     }
 
-    /// Stops a member as [`Self::operator_stop`] does, and marks it as dangerous to start.
+    /// Stops a member and everything below it at an operator's request, and marks it as dangerous to its nodes.
     pub fn quarantine(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
         let differences = self.operator_stop(path)?;
@@ -193,8 +193,8 @@ impl Transition<'_> {
                 SupervisorPhase::Delayed { .. } => self.start(path),
             },
         }
-        // End the backoff of the member's group, so that the restart happens now. This must come last, because stopping
-        // the member above can add the member's own remaining delay to that backoff.
+        // If the member restarts with a group, end that group's backoff so that the restart happens now. This must come
+        // last, because the code above stops the member, which can extend the group's backoff.
         self.end_delay_of_group(path);
     }
 }

@@ -34,9 +34,9 @@ pub(crate) struct RolloutPlan {
     pub started: BTreeSet<Path>,
 }
 
-/// Plans the rolling updates for a new spec, and adjusts the list of `differences` to match. A change that will be
-/// rolled out gradually gets its `at_once` set. A change that an unfinished update is already going to make is removed
-/// from the list.
+/// Plans the rolling updates for a new spec, and adjusts `differences`, the list of changes that the user sees. Each
+/// gradual change in that list is marked with how many processes are replaced at once. A change that an unfinished
+/// update is already going to make is removed from the list.
 pub(crate) fn plan_rollouts(
     cluster: &Cluster,
     spec: &TreeSpec,
@@ -109,7 +109,8 @@ pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Re
     Ok(())
 }
 
-/// The update policies that apply. A new tree has none, because it has nothing to replace.
+/// The `update` settings for the change to `spec`, by the member that has them. A revert or a change of a pool's size
+/// prefers the settings that are in force now. A new tree gets none, because it has no processes to replace.
 fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Path, UpdatePolicy> {
     let Some(current) = cluster.trees.get(&spec.name) else { return BTreeMap::new() };
     let (mut policies, root) = (spec.policies.update.clone(), Path::root(&spec.name));
@@ -140,8 +141,8 @@ struct RolloutPlanner<'a> {
     spec: &'a TreeSpec,
     origin: SpecOrigin,
     differences: BTreeMap<Path, &'a mut Difference>,
-    /// The processes that an unfinished update is already going to give this spec. They are not reported as changed
-    /// again.
+    /// The processes whose new spec is the one that an unfinished rolling update was already going to give them. They
+    /// are left out of the list of changes that the user sees.
     queued: BTreeSet<Path>,
     binding: BTreeSet<Path>,
     plan: RolloutPlan,
@@ -207,8 +208,8 @@ impl RolloutPlanner<'_> {
             if !is_same && Some(stage) != former {
                 self.plan.started.insert(scope.clone());
             }
-            // A process that an operator has stopped cannot become healthy, so mark it as passed. Otherwise the update
-            // would wait for it and fail.
+            // A process that an operator has stopped cannot become healthy, so count its update as successful.
+            // Otherwise the rolling update would wait for it and fail.
             let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(Member::is_held));
             if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;

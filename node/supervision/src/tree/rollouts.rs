@@ -106,7 +106,7 @@ pub(crate) fn review_planned_work_below(change: &mut Transition<'_>, supervisor:
     if change.cluster.follows(RULES_8) {
         let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
         change.agenda.add_each(FollowUp::AdvanceWaits, below);
-        // A pool that stops has no use for its spare workers.
+        // Also check the extra workers (`update.extra`) below the supervisor, so that a pool that stops removes them.
         let spares = within(change.cluster.index.turns.spares(), supervisor).cloned();
         change.agenda.add_each(FollowUp::OfferTurn, spares);
     }
@@ -174,8 +174,8 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     }
 }
 
-/// Whether a rolling update may stop this process now without leaving too few workers of its pool available. Workers
-/// that wait for a drain or a restart have priority, so this stops them first.
+/// Whether a rolling update may stop this process now without leaving too few workers of its pool available. Drains and
+/// restarts have priority over the update, so this function first stops the pool's workers that wait for one.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
     let Some(pool) = pool_of(&change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
         return true;
@@ -228,9 +228,9 @@ fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     std::iter::successors(outdated_dependency(path), outdated_dependency).take(MAX_CHAIN).last().unwrap_or(path.clone())
 }
 
-/// Records that a newly updated run has passed its liveness check. The update then no longer waits to see whether that
-/// check fails, and accepts the run once it has been healthy for `healthy_for`. `run` is the run as it was before the
-/// check passed.
+/// Records that a newly updated run has passed its liveness check, so the rolling update may accept it sooner. Without
+/// a result, the update waits as long as the check could take to fail. Now the run only has to stay healthy for
+/// `healthy_for`. `run` is the run as it was before the check passed.
 pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
     if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
@@ -320,8 +320,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             return None;
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
-        // A process that has exited normally is not healthy, but it stays in the stage `Passed`. Checking it again
-        // would only accept it again at once.
+        // A process that has exited normally is no longer healthy, but its update still counts as successful. Checking
+        // it again would be pointless, because the rolling update accepts a finished process at once.
         ReplacementStage::Passed if has_finished && cluster.follows(RULES_8) => {}
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
@@ -338,9 +338,9 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 replacement.old_run = replaced_run(cluster, path).filter(|run| *run == old);
             }
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
-            // A run that hangs looks healthy until its liveness check fails, so the update waits that long before it
-            // accepts the run. `note_passed_check` shortens the wait if the check passes. Version 5 of the rules never
-            // waited beyond the update's deadline.
+            // A run that hangs looks healthy until its liveness check fails. So the update does not accept the run
+            // until that check has had time to fail, or has passed. Before version 6 of the state machine's rules, this
+            // wait ended at the update's deadline at the latest.
             let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
             let check_ends = (now + time_to_fail_check(cluster, path)).min(latest);
             *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
@@ -396,7 +396,8 @@ fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
     })
 }
 
-/// Halts an update. Reverts its tree if the policy says so and `may_revert` is set.
+/// Halts a rolling update that has failed, and reverts its tree if `update.otherwise` asks for that. With `may_revert`
+/// false it only halts, for example if the failure may be due to a dependency that was down.
 fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, may_revert: bool) {
     let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
     change.cluster.records().rollouts.set_scope(scope, halted(why.clone()));

@@ -91,8 +91,8 @@ impl Transition<'_> {
             self.report(&spare, None, EventFacts::SpareRemoved);
             leave_rollout(self, &spare);
             self.remove(&spare, None);
-            // Run placement again. A group that waited for slots for all its members needs fewer without this worker,
-            // so it may fit now.
+            // Run placement again. The pool may belong to a group that waits until there are slots for all its
+            // processes. Without the removed worker, that group needs fewer slots and may fit now.
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
     }

@@ -53,7 +53,8 @@ pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>
     if !found.iter().any(|difference| affects_placement(&difference.keys)) {
         return Ok(found);
     }
-    // Whether a child moves depends on all the others, so the spec is applied to a copy of the state to find out.
+    // Whether a changed child moves to another node depends on where all the other children go. To find out, apply the
+    // spec to a copy of the state.
     Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter, SpecOrigin::Apply)
 }
 
@@ -126,7 +127,8 @@ impl Transition<'_> {
         }
         self.spec_change.end();
         begin_rollouts(self, &root, plan);
-        // The new spec may have changed the dependencies of the children that wait for one.
+        // Check the tree's children that wait for a dependency again, because the new spec may have changed what they
+        // depend on.
         let waiting = entries_within(self.cluster.dependency_waits.waiting(), &root).map(|(path, _)| path.clone());
         self.agenda.add_each(FollowUp::AdvanceWaits, waiting);
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
@@ -339,7 +341,7 @@ impl Transition<'_> {
             if let Some(outage) = self.outage(path) {
                 outage.allow_for(spec);
             }
-            // The run goes on, so its runner needs the new spec.
+            // The process keeps running without a restart, so have its node notified of the new spec.
             if let Some((node, session)) = self.cluster.run(path).map(|run| (run.node.clone(), run.session)) {
                 self.touch(&node, session);
             }
@@ -409,8 +411,8 @@ impl Transition<'_> {
         let before = (member.restart, member.backoff, member.significant);
         (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
         if before.0 == Restart::Temporary && *restart != Restart::Temporary {
-            // While the child was temporary, an unreachable run could count as running, because nothing would replace
-            // it. Now the child can restart, so such a run must count as lost.
+            // The child is no longer temporary, so it can now be replaced. If it keeps running on an unreachable node
+            // (`on_disconnect = "continue"`), declare that run lost so that the replacement can start.
             self.give_up_if_cut_off(path);
         }
         before != (*restart, *backoff, *significant)
@@ -476,8 +478,8 @@ impl Transition<'_> {
         let root = Path::root(tree);
         let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
         if member.removed {
-            // The tree is already being deleted. Still pass `leftover` to its mailboxes, because this request may ask
-            // to purge the remaining messages although the first one did not.
+            // The tree is already being deleted. Still tell its mailboxes what to do with their remaining messages
+            // (`leftover`), because this request may ask to purge them although the first one did not.
             self.mail().put_mailboxes(&root, None, leftover);
             return Ok(Vec::new());
         }
@@ -576,7 +578,7 @@ fn is_pool(child: Option<&ChildSpec>) -> bool {
     child.is_some_and(|child| matches!(child.work, Work::Pool(_)) && child.template().is_none())
 }
 
-/// The body of a child that has not run yet. A supervisor gets its children later.
+/// Creates the state of a new process or supervisor that has not run yet. A supervisor gets its children later.
 pub(super) fn new_body(child: &ChildSpec) -> Body {
     match (&child.work, &child.as_supervisor()) {
         (Work::Process(spec), _) => Body::Process(new_process(spec)),

@@ -39,8 +39,8 @@ impl Transition<'_> {
         }
         self.touch(&node, session);
         self.mail().worker_stops(path);
-        // Colocated children must start on the node where the others run. This run no longer ties them to its node, so
-        // run placement again.
+        // A colocated child must start on the node where its siblings run, but a stopping run does not count for that.
+        // So run placement again, because a waiting sibling may now be free to start on another node.
         if colocated_by(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -207,8 +207,9 @@ impl Transition<'_> {
             // planned for the end of its stop (`then`) is ignored.
             return self.down_with_group(path);
         }
-        // A group restart may have stopped this supervisor, and a new spec may have reordered the group since. If the
-        // restart no longer covers the supervisor, it must be started here.
+        // Find out whether the parent is up, and so wants this supervisor to run. That happens if a group restart
+        // stopped the supervisor, and a new spec has since reordered the group so that the restart leaves it out.
+        // Nothing else would start it again, so the code below does.
         let is_wanted = path.parent().is_some_and(|parent| self.supervisor(&parent).is_up());
         match then {
             Then::Down(DownReason::Supervisor) if is_wanted => self.start_in_turn(path),
@@ -224,7 +225,7 @@ impl Transition<'_> {
         let member = self.member_for_review(path);
         let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
-            // The member will not start again by itself, so it needs no reservations.
+            // The member will not start again by itself, so free the slots that nodes have reserved for its next runs.
             self.release_reservations_below(path);
             // This member will not run, so the children that are colocated with it need fewer slots in total. Run
             // placement again, because they may fit on a node now.
@@ -251,7 +252,8 @@ impl Transition<'_> {
     }
 }
 
-/// The child of `supervisor` that stops next. That is `last`, unless a sibling that still runs depends on it.
+/// The child of `supervisor` that stops next. This is normally `last`, the last child that still runs. If a running
+/// sibling depends on that child, the sibling stops first.
 pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path) -> Path {
     let mut seen = BTreeSet::new();
     while cluster.follows(RULES_7) && cluster.dependents_of(&last).next().is_some() {

@@ -49,8 +49,9 @@ impl Transition<'_> {
         self.restart_group_for(path, ended, "ended", after, charged);
     }
 
-    /// Works like [`Self::restart_group`], but the member need not have ended. `why` is the reason that the event
-    /// shows.
+    /// Restarts the group at `path` because of its member `ended`, which may in fact still run. It stops the members
+    /// that the strategy selects, and starts them again after a delay of at least `after`. `why` is the reason that the
+    /// event shows, and `charged` says whether a restart budget was charged.
     pub fn restart_group_for(&mut self, path: &Path, ended: &Path, why: &str, after: Duration, charged: bool) {
         let mut not_before = self.now().saturating_add(after);
         let mut charged = charged;
@@ -119,8 +120,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The delay before a group restarts for a member whose exit costs no restart budget. It is the first delay of that
-    /// member's backoff. The group's own delay may already be over, and without a new one it could restart in a tight
+    /// The delay before a group restarts after an exit that costs no restart budget. It is the shortest backoff delay
+    /// of the member that exited. No budget limits such restarts, so without a delay the group could restart in a tight
     /// loop.
     pub fn unpaid_delay(&mut self, path: &Path) -> Duration {
         let salt = self.cluster.head.next_incarnation;
@@ -176,8 +177,8 @@ impl Transition<'_> {
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
         };
-        // All members that restart are down, so they no longer tie their colocated children to a node. Run placement
-        // again, because those children may move now.
+        // Colocated children must start on the node where their siblings run. The members that restart are all down
+        // now, so that node may no longer be fixed. Run placement again for the children that wait.
         if stays_with(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
@@ -193,8 +194,8 @@ impl Transition<'_> {
         self.start_all(path, not_before.saturating_sub(self.now()));
     }
 
-    /// Releases the reservations at and below `members` on nodes that have failed to start one of them. Colocated
-    /// children can then move to another node together.
+    /// If a node has failed to start one of `members`, frees the slots that it has reserved for any of them or their
+    /// children. Colocated children can then move to another node together.
     fn leave_what_refused(&mut self, members: &[Path]) {
         let refused = members.iter().filter_map(|member| self.cluster.process(member));
         let refused: BTreeSet<NodeName> = refused.flat_map(|process| process.refused_by.iter().cloned()).collect();

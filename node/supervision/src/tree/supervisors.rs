@@ -29,8 +29,9 @@ impl Transition<'_> {
         self.start_after(path, Duration::ZERO);
     }
 
-    /// Works like [`Self::start`], but a process is placed only after `start_delay`. A supervisor ignores that delay,
-    /// and computes one for each of its children from the cluster's limit on the rate of starts.
+    /// Starts a member that is down and everything below it, unless an operator has stopped the member. A process is
+    /// placed on a node only after `start_delay`. A supervisor ignores that delay, and computes one for each of its
+    /// children from the cluster's limit on the rate of starts.
     fn start_after(&mut self, path: &Path, start_delay: Duration) {
         let member = self.member(path);
         if member.removed || (member.is_postponed() && member.is_down()) {

@@ -33,7 +33,7 @@ use crate::versions::RULES_7;
 /// node. The search gives up after skipping this many.
 const MAX_SKIPPED: usize = 16;
 
-/// The result of offering a run its turn to stop.
+/// The result of an attempt to stop a run for its planned restart or move.
 #[derive(PartialEq, Eq)]
 enum Offer {
     Taken,
@@ -111,8 +111,8 @@ impl Transition<'_> {
         awaited_files(&self.cluster, path).is_none()
     }
 
-    /// Continues the planned restarts and moves in the pools of the changed members, and those that wait for these
-    /// members.
+    /// Continues the planned restarts and moves that the `changed` members may have held up. Those are the ones in the
+    /// same pools, and those of children that depend on a changed member.
     pub fn advance_turns(&mut self, changed: &BTreeSet<Path>) {
         if !self.cluster.follows(RULES_7) {
             return;
@@ -155,8 +155,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Stops as many runs that wait for a restart or move as the pool's `at_once` allows. `at` is a pool or a single
-    /// child.
+    /// Stops the next runs that wait for a planned restart or move, as far as `update.at_once` allows. `at` is the path
+    /// of their pool, or of a single child that is in no pool.
     pub fn take_turns(&mut self, at: &Path) {
         self.update_index();
         let turns = self.cluster.index.turns.clone();

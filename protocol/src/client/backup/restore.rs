@@ -50,7 +50,7 @@ impl VerifiedBackup {
         Ok(Self { summary, pieces, fingerprint, reader: Some(BackupReader::open(file)?), sent: 0, tree: None })
     }
 
-    /// Restores only this tree, which the cluster must not have.
+    /// Limits the restore to one tree of the backup. The cluster must not already have a tree with that name.
     pub fn only(self, tree: TreeName) -> Self {
         Self { tree: Some(tree), ..self }
     }

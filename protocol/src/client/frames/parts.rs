@@ -46,8 +46,8 @@ impl FrameReader {
         self.complete_answer(first).await
     }
 
-    /// Works like [`Self::expect_answer`] for an answer whose first frame has already been read. `body` is the body of
-    /// that frame.
+    /// Reads the remaining frames of an answer, if it has any, and decodes the whole answer. `body` is the body of the
+    /// first frame, which has already been read.
     pub async fn complete_answer<T: DeserializeOwned>(&mut self, mut body: Bytes) -> Result<T, FrameError> {
         let mut whole = Vec::new();
         loop {
@@ -68,9 +68,9 @@ impl FrameReader {
     }
 }
 
-/// Decodes an answer. The size limit that is passed to the codec also caps the memory of the decoded value, and lists
-/// of small numbers grow a lot when decoded. So a long answer gets the larger `ANSWER_LIMIT`, even if it fits into one
-/// frame.
+/// Decodes an answer with a memory limit that depends on its length. A list of small numbers needs far more memory when
+/// decoded than on the wire, so even an answer that fits into one frame can exceed `FRAME_LIMIT`. An answer longer than
+/// `PIECE` therefore gets the larger `ANSWER_LIMIT`.
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     if body.len() <= PIECE { codec::decode::<T, FRAME_LIMIT>(body) } else { codec::decode::<T, ANSWER_LIMIT>(body) }
 }

@@ -30,7 +30,8 @@ pub struct MessageLabel {
     pub id: Option<Arc<str>>,
     /// The headers.
     pub headers: Headers,
-    /// The name in the sender's certificate, if the sender waits for a reply.
+    /// The name in the sender's certificate, under which the cluster stores the worker's reply. It is `None` if the
+    /// sender wants no reply.
     pub asks: Option<NodeName>,
     /// The key. Messages with the same key run one at a time.
     pub key: Option<Arc<str>>,

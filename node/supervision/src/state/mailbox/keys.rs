@@ -34,8 +34,8 @@ pub struct KeyLine {
 }
 
 impl Keys {
-    /// The [`State`] for a message that is appended to the queue of its key. It is `None` if the key has no other
-    /// message.
+    /// Returns [`State::Behind`] with the position at the end of the key's queue, where a new message has to wait. It
+    /// is `None` if no earlier message or dead letter holds up the key.
     pub(crate) fn place_at_end(&self, key: &str) -> Option<State> {
         let last = self.lines.get(key)?.behind.get_max();
         Some(State::Behind(last.map_or(0, |(place, _)| place + 1)))

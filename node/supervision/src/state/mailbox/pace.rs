@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 /// A node buffers as many extra messages for a worker as that worker finishes in this time. The time covers a few round
 /// trips through the Raft log, so the worker stays busy until the next delivery arrives.
 pub const AHEAD_FOR: Duration = Duration::from_millis(25);
-/// The most messages that a node buffers for one worker beyond its prefetch. If the node is lost, any of them may have
-/// caused the loss, so a larger buffer would put more messages under suspicion.
+/// The most messages that a node buffers for one worker beyond its prefetch. If the node is lost, Pando cannot tell
+/// which of them the worker had started, and must suspect them all of causing the loss. This limit keeps their number
+/// small.
 pub const MOST_AHEAD: u32 = 1_000;
-/// If a worker finishes no message for about this long, its measured speed is discarded, and it gets no more messages
-/// beyond its prefetch.
+/// A worker's measured speed expires after about this long without a finished message. The worker may be stuck, so it
+/// then gets no messages beyond its prefetch. They would only wait on its node, while other workers could handle them.
 const REST: Duration = AHEAD_FOR.saturating_mul(4);
 
 /// Measures how quickly one run of a worker finishes messages. A fast run gets messages beyond its prefetch.
@@ -32,7 +33,8 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// The unknown pace of a run that becomes ready `now`.
+    /// Begins to measure the speed of a worker that becomes ready at `now`. It gets no messages beyond its prefetch
+    /// yet.
     pub fn new(now: Duration) -> Self {
         Self { since: now, settled: 0, ahead: 0, known: false }
     }
@@ -69,7 +71,7 @@ impl Pace {
         }
     }
 
-    /// Whether the run has settled nothing recently, so that its pace is unknown.
+    /// Whether the worker has finished no message for about 100 ms, so that its measured speed is out of date.
     pub fn is_stale(&self, now: Duration) -> bool {
         now.saturating_sub(self.since) >= REST
     }

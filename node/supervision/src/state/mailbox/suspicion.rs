@@ -27,7 +27,8 @@ pub struct Setbacks {
     pub messages: OrdSet<u64>,
     /// When the first failure or crash happened, in milliseconds since the Unix epoch.
     pub since: u64,
-    /// The number of messages in the mailbox that had used up their attempts before `since`.
+    /// The number of messages in the mailbox that had used up their attempts when this worker began to fail. Once the
+    /// worker recovers, Pando subtracts it from the current number to report how many dead letters the outage caused.
     pub spent_before: u64,
     /// Whether the worker has crashed, and not only reported failures.
     pub has_crashed: bool,
@@ -35,7 +36,7 @@ pub struct Setbacks {
     pub is_sick: bool,
     /// Whether an event has reported the sickness.
     pub is_announced: bool,
-    /// The number of times that deliveries to the worker have been paused.
+    /// How often Pando has paused deliveries to the worker since its last success, because it keeps failing.
     pub pauses: u32,
     /// The end of the current pause.
     pub paused_until: Option<Duration>,

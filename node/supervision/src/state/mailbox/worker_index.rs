@@ -8,7 +8,8 @@ use pando_protocol::ids::Path;
 
 use super::{Mailbox, Worker};
 
-/// Derived from the workers of a mailbox. Snapshots do not store it.
+/// Lists the workers of a mailbox that need special treatment during delivery, such as sick or paused ones. It is
+/// derived from the workers, so snapshots do not store it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkerIndex {
     /// The sick workers that can take a message now.
@@ -31,7 +32,8 @@ impl WorkerIndex {
         index
     }
 
-    /// Adds the index entries for this state of a worker, or removes them if `is_listed` is false.
+    /// Adds a worker to each set of this index that its state calls for, such as the set of idle sick workers. If
+    /// `is_listed` is false, this removes the worker from those sets instead.
     pub(crate) fn set(&mut self, path: &Path, worker: &Worker, is_listed: bool) {
         let is_alone = worker.run.as_ref().is_some_and(|run| run.alone);
         let is_idle = worker.is_ready() && !is_alone && worker.held() == 0 && !worker.is_paused();
