@@ -95,8 +95,9 @@ pub struct ReadOptions {
 struct Surroundings<'a> {
     /// The folder in which relative paths begin. Without one, nothing is read from the disk.
     folder: Option<&'a Path>,
-    /// The tree name and variables that the user chose. `None` also means that the spec may name only small files,
-    /// because the caller cannot upload large ones.
+    /// The tree name and the values of variables that the user chose. It is `None` for the functions that take no
+    /// options, such as [`read_bundle`]. Those functions return file content only in memory, so with `None` the spec
+    /// must not name large local files, archives or images.
     options: Option<&'a ReadOptions>,
 }
 
@@ -178,17 +179,19 @@ pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
     read_bundle(path).map(|bundle| bundle.spec)
 }
 
-/// Does the same as [`read`], and keeps the content of the files that the spec names.
+/// Reads the spec of a tree from a file, together with the content of the small local files that the spec names.
 pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
     read_file(path, None).map(|sources| sources.bundle)
 }
 
-/// Works like [`read_bundle`], but the spec may also name large local files, archives and images.
+/// Reads the spec of a tree from a file, together with all local content that must be uploaded for it. Unlike
+/// [`read_bundle`], this also accepts large files, archives and images.
 pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     read_file(path, Some(options))
 }
 
-/// Does the same as [`read_sources`] for a stream. Relative paths begin in `folder`.
+/// Reads the spec of a tree from a stream, together with all local content that must be uploaded for it. Relative paths
+/// in the spec begin in `folder`.
 pub fn read_sources_from(
     file_name: &str,
     source: impl Read,
@@ -215,8 +218,8 @@ pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> 
     read_bundle_from(file_name, format, source, None).map(|bundle| bundle.spec)
 }
 
-/// Works like [`read_from`], and also returns the content of the local files that the spec names. Their relative paths
-/// begin in `folder`. Without a `folder`, no local file is read.
+/// Reads the spec of a tree from a stream, together with the content of the small local files that the spec names.
+/// Their relative paths begin in `folder`. Without a `folder`, no local file is read.
 pub fn read_bundle_from(
     file_name: &str,
     format: Option<Format>,

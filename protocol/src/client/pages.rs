@@ -54,8 +54,8 @@ impl Client {
                 Err(_) => break,
             };
             let read = read(&connection, request).await;
-            // The client switches to another node if this one failed or has no leader. It does not switch again if a
-            // concurrent request has already left this node.
+            // Make the client switch to another node if this one failed or has no leader. `is_in_use` is false if a
+            // concurrent request has already switched away from this node, and then no second switch is needed.
             let is_in_use = lock(&self.current).connection.as_ref().is_some_and(|(current, _)| *current == index);
             if is_in_use && !matches!(read, Ok((PageReceipt::Current, _))) {
                 self.switch_endpoint();

@@ -98,7 +98,8 @@ async fn run(client: Arc<Client>, to: Path, limit: Duration, mut queue: mpsc::Re
     }
 }
 
-/// The number of waiting messages that go into the next request.
+/// The number of messages from the front of `waiting` that fit into one request of [`MAX_BATCH_BYTES`]. The first
+/// message is always included, even if it is larger.
 fn fits(waiting: &[Waiting]) -> usize {
     let mut bytes = 0;
     let within = waiting.iter().take_while(|one| {

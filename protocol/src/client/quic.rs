@@ -159,8 +159,9 @@ fn bind_with(
     Ok(Bound { endpoint, send_buffer, receive_buffer })
 }
 
-/// Makes the endpoint present this identity to new incoming connections. Existing connections are unchanged. The keys
-/// for QUIC's stateless resets also stay those of the identity with which the endpoint was bound.
+/// Makes the endpoint present the certificate of `identity` to new incoming connections. Existing connections keep the
+/// old certificate. The endpoint also keeps its keys for QUIC's stateless resets, which were derived from the identity
+/// that it was bound with.
 pub fn accept_as(endpoint: &Endpoint, identity: &Identity, tuning: &Tuning) {
     endpoint.set_server_config(Some(server_config(PacketSearch::Full, identity, tuning)));
 }
@@ -170,7 +171,8 @@ pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     dial_with(Purpose::Requests, PacketSearch::Brief, endpoint, identity, tuning);
 }
 
-/// Works like [`dial_as`], but each new connection also tells the dialled node what it is for, such as heartbeats.
+/// Makes `endpoint` present this identity when it dials from now on. Each new connection tells the dialled node its
+/// `purpose`, such as carrying heartbeats.
 pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let search = if purpose == Purpose::Session { PacketSearch::Brief } else { PacketSearch::Full };
     dial_with(purpose, search, endpoint, identity, tuning);
@@ -189,8 +191,10 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
     endpoint.set_default_client_config(client);
 }
 
-/// Begins the handshake of an incoming connection. Session connections and local clients use only one test packet to
-/// find the largest packet size. All other connections do a full search.
+/// Begins the handshake of an incoming connection, and chooses how it finds its largest packet size.
+///
+/// A connection that carries a node's session, or that comes from a client on this machine, sends only one large test
+/// packet. All other connections do a binary search, which costs more.
 pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
     let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
     let purpose = Purpose::of(&incoming);
@@ -341,12 +345,12 @@ const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours"
 /// The description of a peer that refuses our certificate.
 const REFUSED: &str = "the other side refuses the certificate shown";
 
-/// Whether an error text from [`describe`] says that the two sides do not accept each other's certificates. The node is
-/// then running, but the client has the wrong identity.
+/// Whether an error text from [`describe`] says that the two sides do not accept each other's certificates. In that
+/// case, the node is running, but the client has the wrong identity. The result only selects the advice in an error
+/// message.
 ///
 /// This compares texts because `ClientError::Unreachable` holds only texts, and that public type cannot change.
-/// [`describe`] builds them from the same two constants, so rewording them is safe. The result only selects the advice
-/// in an error message.
+/// [`describe`] and this function both use [`OTHER_AUTHORITY`] and [`REFUSED`], so rewording those texts is safe.
 pub(super) fn is_certificate_mismatch(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(REFUSED)
 }
@@ -390,10 +394,13 @@ const LARGEST_PACKET: u16 = 6_500;
 /// Every path carries packets of this size (RFC 9000, section 14).
 const SMALLEST_PACKET: u16 = 1_200;
 
-/// The initial congestion window, which holds ten of the largest packets. Quinn's default of 12,000 bytes holds only
-/// one, and RFC 9002 (section 7.2) allows just 14,720. With so small a window, a mostly idle connection would send one
-/// packet and then wait 25 ms for its delayed acknowledgement. The larger window causes no burst on a long path,
-/// because quinn spreads the packets over a round trip.
+/// The initial congestion window in bytes, which holds ten of the largest packets.
+///
+/// Quinn's default of 12,000 bytes holds only one such packet. A peer may delay the acknowledgement of a single packet
+/// by 25 ms, so a mostly idle connection would wait that long before it could send the second one.
+///
+/// RFC 9002 (section 7.2) allows just 14,720 bytes. The larger window still causes no burst on a long path, because
+/// quinn spreads the packets over a round trip.
 const INITIAL_WINDOW: u64 = 10 * LARGEST_PACKET as u64;
 
 /// The requested size of each socket buffer. The kernel's usual 208 KiB overflow during bursts of Raft appends.

@@ -39,9 +39,11 @@ impl FileReplacement {
         self.write_timed(bytes, || (), || ())
     }
 
-    /// Works like [`Self::write`], but lets the caller measure each file operation. `begin_sync` is called before each
-    /// fsync, and `begin` before the write and the rename. Their result, such as a timer guard, is dropped when that
-    /// operation ends.
+    /// Replaces the file's content with `bytes`, and calls hooks that can time each file operation. This blocks the
+    /// calling thread.
+    ///
+    /// `begin_sync` is called before each fsync, and `begin` before the write and before the rename. The value that a
+    /// hook returns, such as a running timer, is dropped when its operation ends.
     pub fn write_timed<T>(&self, bytes: &[u8], begin: impl Fn() -> T, begin_sync: impl Fn() -> T) -> io::Result<()> {
         let sync = |file: File| during(begin_sync(), || file.sync_all());
         during(begin(), || self.write_temporary(bytes))
@@ -53,7 +55,7 @@ impl FileReplacement {
     }
 
     fn write_temporary(&self, bytes: &[u8]) -> io::Result<File> {
-        // A crash may have left a temporary file behind, with other permissions.
+        // Remove any temporary file that a crash left behind. Reusing it would keep its old permissions.
         match fs::remove_file(&self.temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -544,8 +544,9 @@ async fn a_read_leaves_a_busy_node_and_is_refused_if_all_are_busy() {
     let refusal = client(folder.path(), &[&busy_nodes[0].address, &busy_nodes[1].address]).call(read(), LIMIT).await;
     assert!(matches!(refusal, Err(ClientError::Refused(Rejection::Busy { .. }))), "{refusal:?}");
 
-    // The first node is busy, and the second is free. If the "busy" answer takes over 100 ms, the first call fails and
-    // only the second call reaches the free node. So the test accepts a success of either call.
+    // This client knows a busy node and then a free one, and must get its answer from the free one. On a slow machine,
+    // the "busy" answer can take over 100 ms. The first call then fails, and only the second call goes to the free
+    // node. So the test makes two calls, and accepts a success of either.
     let client = client(folder.path(), &[&busy_nodes[0].address, &free.address]);
     let answers = [client.call(read(), LIMIT).await.ok(), client.call(read(), LIMIT).await.ok()];
     assert!(answers.contains(&leader("n3").ok()), "{answers:?}");
@@ -569,8 +570,8 @@ async fn an_answer_comes_in_parts_up_to_its_limit() {
     let length = codec::ANSWER_LIMIT - 6;
     let largest = codec::encode::<{ codec::ANSWER_LIMIT }>(&"x".repeat(length)).unwrap();
     assert_eq!(largest.len(), codec::ANSWER_LIMIT);
-    // Connect only now, and again for the second case. An open connection would time out while this thread is busy
-    // encoding or decoding 256 MiB.
+    // Open the connection only now that the large value is encoded. Encoding or decoding 256 MiB blocks this thread so
+    // long that an open connection would time out. For the same reason, the next case opens a new one.
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
     let (sent, read) = tokio::join!(writer.send_answer(largest.into()), reader.expect_answer::<String>());

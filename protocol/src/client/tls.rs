@@ -36,9 +36,11 @@ pub fn server(identity: &Identity) -> Arc<ServerConfig> {
     identity.configurations().server.clone()
 }
 
-/// Whether the TLS handshake agreed on a protocol version that this build speaks. A handshake can succeed without that.
-/// Over TCP, a peer may offer no version at all. Over QUIC, a node also accepts the unsupported versions in
-/// [`versions_to_answer`], so that it can explain its refusal.
+/// Whether the TLS handshake agreed on a version of Pando's protocol that this build speaks.
+///
+/// A handshake can succeed without such a version. Over TCP, the peer may offer no version at all. Over QUIC, a node
+/// completes the handshake even for the unsupported versions in [`versions_to_answer`], so that it can tell the peer
+/// why it is refused.
 pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
     agreed.is_some_and(|agreed| SPOKEN.contains(&agreed))
 }

@@ -8,9 +8,10 @@ use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 
 use crate::types::{cron_fields, human};
 
-/// A time fifty years before the last year that the cron library searches, in milliseconds since the Unix epoch. The
-/// check for an expression that never matches starts here, so that it ends quickly. Fifty years are enough, because
-/// every date falls on every weekday in that span.
+/// The start of the search that tests whether a cron expression ever matches, in milliseconds since the Unix epoch.
+///
+/// If nothing matches, the cron library searches up to a fixed last year. Starting fifty years before that year keeps
+/// the search short. Fifty years are enough, because every date falls on every weekday in that span.
 const LATE_START: u64 = (YEAR_UPPER_LIMIT as u64 - 50 - 1970) * 31_556_952_000;
 
 /// A cron expression with its time zone.
@@ -75,9 +76,13 @@ fn mistake_in(expression: &str) -> String {
     refused.map_or_else(|| "its fields do not go together".into(), |(_, (text, field))| field.mistake(text))
 }
 
-/// Returns a parser that treats this expression as Vixie cron does. If the minute or the hour begins with `*`, the job
-/// has no fixed time of day, which matters when daylight saving time changes. If the day or the weekday begins with
-/// `*`, a date must match both of these fields, and otherwise only one.
+/// Returns a parser that follows two rules of Vixie cron for this expression.
+///
+/// If the minute or the hour begins with `*`, the job counts as having no fixed time of day. That decides how it runs
+/// when daylight saving time skips or repeats an hour.
+///
+/// If the day or the weekday begins with `*`, a date must match both of these fields. Otherwise, it is enough to match
+/// one of them.
 fn parser_for(expression: &str) -> CronParser {
     let builder = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
     let stars: Vec<bool> = expression.split_whitespace().map(|field| field.starts_with('*')).collect();

@@ -344,8 +344,8 @@ pub(super) fn is_member_key(name: &str) -> bool {
     MEMBER.iter().any(|(_, key)| key.name == name)
 }
 
-/// Allows the key `name` or `id`, but does not read it. Its value is read earlier, because it is part of the member's
-/// path, under which the positions of all other keys are recorded.
+/// Declares `name` (of a tree) or `id` (of a child) as an allowed key whose read function does nothing. The parser
+/// reads these two before all other keys, because it needs the member's path to record where the other keys are.
 const fn part_of_path(name: &'static str) -> SpecKey<MemberKeys> {
     SpecKey { name, read: |_, _, _| (), shape: shape!(string()) }
 }

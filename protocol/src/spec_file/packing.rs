@@ -15,11 +15,14 @@ use super::scan::{Entry, EntryKind, unreadable};
 use crate::types::checksum::Checksum;
 use crate::types::files::MAX_SENT_FILE;
 
-/// Once an uploaded piece has this many bytes, it ends at the next allowed cut.
+/// The least size of a piece of a large upload, except for the last piece. Once a piece has this many bytes, it ends at
+/// the next allowed place, such as before a large file in the archive.
 const SHORTEST_PIECE: usize = MAX_SENT_FILE / 2;
-/// Within one file of an archive, a cut between uploaded pieces is allowed at each multiple of this many bytes.
+/// A tar archive is uploaded in pieces. Inside a file of the archive, a piece may end at each multiple of this many
+/// bytes, counted from the start of that file.
 const BLOCK: u64 = 512 << 10;
-/// A cut between uploaded pieces is allowed before one in this many small files, chosen by a hash of the file name.
+/// A tar archive is uploaded in pieces, and a piece may end before about one in this many small files. A hash of the
+/// file name picks these files, so the same ones are picked when other files change.
 const FILES_BETWEEN_PLACES: u8 = 16;
 
 /// A large file, folder, archive or image on the client's disk, which is uploaded in pieces.
@@ -136,8 +139,9 @@ fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind
 struct Cutter<'t> {
     piece: Vec<u8>,
     take: &'t mut dyn FnMut(Vec<u8>) -> io::Result<()>,
-    /// Whether `take` has returned an error. No further piece is passed to it then, although the tar builder still
-    /// writes its trailer when it is dropped.
+    /// Whether the callback `take`, which receives each finished piece of the upload, has returned an error. If so, it
+    /// is not called again. The flag is needed because the tar builder still writes the end of the archive when it is
+    /// dropped.
     has_failed: bool,
 }
 

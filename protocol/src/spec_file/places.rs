@@ -56,9 +56,11 @@ impl Places {
         self.backoffs.insert(at.clone(), backoff);
     }
 
-    /// Gives each validation error in `mistakes` its position in the file. `findings` are the earlier errors about
-    /// unreadable values, which were replaced by defaults. A validation error that may only result from such a default
-    /// is dropped.
+    /// Gives each validation error in `mistakes` its position in the file.
+    ///
+    /// `findings` are the errors that the parser reported earlier, for values that it could not read. The parser put
+    /// defaults in place of those values, and validation may object to such a default. Those follow-on errors are
+    /// dropped.
     pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[RawMistake]) -> Vec<RawMistake> {
         let unreadable = self.unreadable(findings);
         mistakes
@@ -85,7 +87,8 @@ impl Places {
         self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
     }
 
-    /// The position of `backoff.base`, for an error about a `backoff.cap` that the file leaves at its default.
+    /// The position of `backoff.base`, if the error is about `backoff.cap`. If the file leaves the cap at its default,
+    /// there is no cap to point to, so the error points to the base that conflicts with it.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
         self.written(&mistake.at, "backoff.base").filter(|_| mistake.key == "backoff.cap")
     }
@@ -105,8 +108,8 @@ impl Places {
         let (below, top): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
-            // Leave out the key `children`. Its text spans all descendants, so any error in them would wrongly mark it
-            // as unreadable.
+            // A key counts as unreadable if a parse error lies within its text. Leave out the key `children`, because
+            // its text spans all descendants, and any error in one of them would count for it too.
             .filter(|((_, key), _)| key != "children")
             .partition(|((_, key), _)| key.contains('.'));
         let below = Layer::of(below);
@@ -135,8 +138,8 @@ impl<'p> Layer<'p> {
     }
 }
 
-/// The spec keys whose values could not be read. An error inside a table counts for the nested key that contains it,
-/// such as `backoff.base`. If there is no such key, it counts for the whole table.
+/// The spec keys whose values could not be read, each with the path of its member. An invalid `base` in the table
+/// `backoff` is recorded as `backoff.base`. An error in that table but outside its known keys is recorded as `backoff`.
 struct UnreadableKeys {
     keys: BTreeSet<(Path, String)>,
 }
@@ -146,8 +149,8 @@ impl UnreadableKeys {
         let SpecMistake { at, key, what: _ } = mistake;
         let is_unreadable = |path: &Path, key: &str| self.keys.contains(&(path.clone(), key.into()));
         let follows = match key.as_str() {
-            // The check of a restart budget uses the backoff of every child, so any unreadable key of this member or
-            // below it may have caused the error.
+            // An error about the restart budget (`intensity`) depends on the backoff of every child. So treat it as a
+            // follow-on error if any key of this member or of a descendant could not be read.
             "intensity" => self.keys.iter().any(|(path, _)| path.is_within(at)),
             "significant" => {
                 is_unreadable(at, "restart")

@@ -89,7 +89,8 @@ pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Resul
         files += usize::from(!metadata.is_dir());
         bytes += if metadata.is_file() { metadata.len() } else { 0 };
         entries.push(Entry { path, name, mode: metadata.permissions().mode() & 0o777, kind });
-        // The second condition also counts folders. It ends the scan of a symbolic link loop that has no files.
+        // Refuse too many files, and also too many entries in total, folders included. Without the second limit, a loop
+        // of symbolic links that contains only folders would be scanned without end.
         if files > MAX_PACKAGE_FILES || entries.len() + waiting.len() > 2 * MAX_PACKAGE_FILES {
             return Err(too_many());
         }

@@ -57,8 +57,8 @@ impl FileSources {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
         if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
             let files = self.read_one_by_one(to, &entries, keys)?;
-            // Small files are uploaded one by one, which older clusters also support. Only the empty folders are left
-            // to be packed into an archive.
+            // The files were just read for upload one by one, which older clusters also support. That way cannot create
+            // empty folders, so keep only those entries, to pack them into an archive below.
             entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
                 return Err(format!("the folder {from:?} has no files"));

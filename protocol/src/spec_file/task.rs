@@ -45,7 +45,8 @@ pub fn read_task(
     read(tree, keys, abandon_after, Surroundings { folder, options: None }).map(|sources| sources.bundle)
 }
 
-/// Does the same as [`read_task`], and also takes large files and folders below `folder`.
+/// Builds the spec of a tree that runs one process once. `keys` are the spec keys of that process. Unlike in
+/// [`read_task`], the key `files` may also name large local files and folders, relative to `folder`.
 pub fn read_task_sources(
     tree: &TreeName,
     keys: Map<String, Value>,

@@ -74,8 +74,8 @@ mod tests {
         ] {
             assert!(!parse(&text).unwrap_err().is_empty(), "{}", &text[..20]);
         }
-        // Nest a header, a dotted key and arrays 70 levels each. The `toml` crate accepts each of these depths, so our
-        // own limit has to catch their sum.
+        // Build a document with a table header, a dotted key and an array that are each 70 levels deep. The `toml`
+        // crate accepts each of these depths, so Pando's own limit on the total nesting must refuse the document.
         let (header, keys) = ("h.".repeat(70), "k.".repeat(70));
         let findings = parse(&format!("[{header}h]\n{keys}k = {}1{}", "[".repeat(70), "]".repeat(70))).unwrap_err();
         assert_eq!(findings[0].what, "nested more than 64 levels deep");

@@ -57,8 +57,9 @@ pub(super) fn tree(
     let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
-    // With long backoff delays, a child can never restart often enough to exhaust its budget, and validation reports
-    // that. This is an error only if the file sets `intensity`. A default budget is made unlimited instead.
+    // Validation reports a restart budget that can never be exhausted because the backoff delays are too long. If the
+    // file does not set that budget (`intensity`), the user is not at fault. In that case, drop the error and make the
+    // budget unlimited.
     let is_of_default = |one: &mut SpecMistake| one.key == "intensity" && !reader.places.is_written(&one.at, &one.key);
     for SpecMistake { at, .. } in mistakes.extract_if(.., is_of_default) {
         lift_budget(&mut spec.root, &Path::root(&spec.name), &at);

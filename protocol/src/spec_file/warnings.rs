@@ -1,4 +1,5 @@
-//! The warnings that need the keys of a spec file or the content of its files.
+//! Warnings about a valid spec that are computed here because they need the list of allowed spec keys, or the content
+//! of the files that the spec names.
 
 use super::SpecBundle;
 use super::keys::is_member_key;

@@ -80,7 +80,8 @@ pub enum RestoreAction {
     Tree(TreeName, TreeStep),
 }
 
-/// A step of restoring one tree. The variants work like those of [`RestoreAction`].
+/// One step of restoring a single tree from a backup. A restore is one `Begin`, an `Add` for each piece of the
+/// backed-up state, and one `Finish`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TreeStep {
     /// Checks that the cluster can take the tree.

@@ -42,8 +42,8 @@ pub struct Exit {
     /// The resource limit that the run reached.
     #[serde(default, with = "added::ExitLimit")]
     pub limit: Option<ReachedLimit>,
-    /// The delivery numbers of the messages that the worker had received but not started, although it had capacity to
-    /// start one. It may have crashed while it read one of them.
+    /// The delivery numbers of the messages that the worker had received but not yet reported as started, although it
+    /// had capacity to start one. They are listed because the worker may have crashed while it parsed one of them.
     #[serde(default, with = "added::Unstarted")]
     pub unstarted: Vec<u64>,
 }

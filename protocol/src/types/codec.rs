@@ -5,9 +5,11 @@
 //! ```
 //!
 //! Decoding untrusted bytes cannot panic, and cannot allocate more than [`MEMORY_FACTOR`] times the size limit of the
-//! body. Leftover bytes are an error. The encoding has no names and relies on order, so a new enum variant must go at
-//! the end. A new field must be declared in [`crate::added`], and is stored in the appendix. A body has version 2 only
-//! if such a field differs from its default.
+//! body. Leftover bytes are an error.
+//!
+//! The encoding has no names and relies on order, so a new enum variant must go at the end. A new field of a released
+//! struct must be declared in [`crate::added`]. It is stored after the value, in the appendix, so that the bytes of the
+//! older fields stay the same. If all such fields have their default, the body has no appendix and keeps version 1.
 
 use std::fmt::Display;
 
@@ -23,9 +25,11 @@ mod reader;
 pub(crate) mod table;
 mod writer;
 
-/// The version byte of an encoded value that sets no field from [`crate::added`]. Every release can read it.
+/// The first byte of an encoded value in the original format, which every release can read. It is used if all fields
+/// that later releases added (see [`crate::added`]) have their default.
 pub const VERSION: u8 = 1;
-/// The version byte of an encoded value that sets a field from [`crate::added`], and therefore has an appendix.
+/// The first byte of an encoded value that sets a field that a later release added (see [`crate::added`]). Such fields
+/// are stored in an appendix after the rest of the value.
 pub const EXTENDED_VERSION: u8 = 2;
 /// The size of the length prefix of a frame, in bytes.
 pub const LENGTH_BYTES: usize = 4;
@@ -89,14 +93,17 @@ pub fn encode<const LIMIT: usize>(value: &impl Serialize) -> Result<Vec<u8>, Cod
     Ok(body)
 }
 
-/// Appends the body of `value` to `bytes`, and returns its length. After an error, `bytes` may end with a part of the
-/// body.
+/// Encodes `value` with its version byte, appends the result to `bytes`, and returns the number of bytes appended.
+/// After an error, `bytes` may end with an incomplete encoding.
 pub fn encode_behind<const LIMIT: usize>(bytes: &mut Vec<u8>, value: &impl Serialize) -> Result<usize, CodecError> {
     encode_under::<LIMIT>(u32::MAX, bytes, value)
 }
 
-/// Works like [`encode_behind`], for a receiver that knows the state machine only up to version `rules`. Newer fields
-/// are left out if they are only informational. Any other newer field that is set causes [`CodecError::TooNew`].
+/// Encodes `value` for a receiver that knows Pando's state machine only up to version `rules`. Appends the result to
+/// `bytes`, and returns the number of bytes appended.
+///
+/// A field that is newer than that version is left out if it is only informational. If any other newer field is set,
+/// this fails with [`CodecError::TooNew`].
 pub fn encode_under<const LIMIT: usize>(
     rules: u32,
     bytes: &mut Vec<u8>,
@@ -111,13 +118,13 @@ pub fn encode_under<const LIMIT: usize>(
     if length > LIMIT { Err(CodecError::TooLarge { limit: LIMIT }) } else { Ok(length) }
 }
 
-/// The length of the body of `value`, regardless of any size limit.
+/// The number of bytes that [`encode`] would produce for `value` if it had no size limit.
 pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
     writer::length(value).map_err(CodecError::malformed)
 }
 
-/// The newest feature that a receiver must support to accept the fields that `value` sets. Fields that are only
-/// informational do not count.
+/// The newest feature that a receiver must support to accept `value`, judged by the fields that it sets. It is `None`
+/// if no field requires one. Informational fields do not count, because an older receiver can do without them.
 pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
     writer::newest_demand(value).ok()?
 }
@@ -151,15 +158,18 @@ pub fn frame(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     frame_behind(value, &[])
 }
 
-/// Encodes a frame whose body is `value`, followed by the already encoded bytes `rest`. If `rest` is not empty, `value`
-/// must set no field from [`crate::added`], because such fields have to be at the end of the body.
+/// Builds a length-prefixed frame that holds the encoding of `value`, followed by the already encoded bytes `rest`.
+///
+/// If `rest` is not empty, `value` must not set any field that a later release added to its type (see
+/// [`crate::added`]). The decoder expects such fields at the very end of the frame, where it would find `rest` instead.
 pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut frame = Vec::with_capacity(USUAL + rest.len());
     append_frame(&mut frame, value, rest)?;
     Ok(frame)
 }
 
-/// Appends the result of [`frame_behind`] to `frames`. After an error, `frames` ends with a part of a frame.
+/// Appends a length-prefixed frame to `frames`. The frame holds the encoding of `value`, followed by the already
+/// encoded bytes `rest`. After an error, `frames` ends with an incomplete frame.
 pub(crate) fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &[u8]) -> Result<(), CodecError> {
     let start = frames.len();
     frames.extend_from_slice(&[0; LENGTH_BYTES]);
@@ -229,7 +239,7 @@ mod tests {
         assert_eq!(decode::<Vec<String>, 1024>(&texts(100)).unwrap().len(), 100);
         let error = decode::<Vec<String>, 1024>(&texts(1_000)).unwrap_err().to_string();
         assert!(error.contains("more memory than its class allows"), "{error}");
-        // Thirty `None`s take 30 bytes in the body, but 480 bytes in their box.
+        // Each array of thirty `None`s takes 30 bytes when encoded, but 480 bytes in memory when decoded.
         let boxes = |count| encode::<1024>(&vec![[None::<u64>; 30]; count]).unwrap();
         assert!(decode::<Vec<Box<[Option<u64>; 30]>>, 1024>(&boxes(20)).is_ok());
         assert!(decode::<Vec<Box<[Option<u64>; 30]>>, 1024>(&boxes(33)).is_err());
@@ -237,7 +247,8 @@ mod tests {
 
     #[test]
     fn small_numbers_may_fill_a_body() {
-        // These 961 numbers take one byte each, and fit into 1024 bytes. Bincode's own limit would count eight each.
+        // These 961 small numbers are encoded in one byte each, so they must pass a size limit of 1024 bytes. Bincode's
+        // own size limit would count eight bytes for each, and refuse them.
         let body = encode::<1024>(&[1u64; 31].map(|n| [n; 31])).unwrap();
         assert_eq!(decode::<[[u64; 31]; 31], 1024>(&body).unwrap()[30][30], 1);
     }

@@ -31,11 +31,12 @@ pub enum PlannedChange {
         /// Why the node could not get the files.
         problem: Option<String>,
     },
-    /// Works like [`Change::Revert`](crate::message::Change::Revert), but the pools keep the sizes that they have now.
+    /// Reverts a tree to an earlier spec. Unlike with [`Change::Revert`](crate::message::Change::Revert), its pools
+    /// keep the sizes that they have now.
     RevertKeepingSizes {
         /// The tree to revert.
         tree: TreeName,
-        /// The number of the spec; `None` for the previous one.
+        /// The number of the spec to revert to. `None` means the spec before the current one.
         to: Option<u64>,
         /// What happens to the messages of current mailboxes that the older spec does not have.
         leftover: Leftover,
@@ -57,7 +58,7 @@ pub struct Move {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MoveGoal {
-    /// The children at and below a path, or all, are to be spread evenly.
+    /// The goal is to spread children evenly over the nodes. A path limits this to the children at and below it.
     Rebalance(Option<Path>),
     /// The workers of pools are to leave a node.
     Leave(NodeName),
@@ -137,8 +138,8 @@ impl TreeSpec {
     }
 }
 
-/// Returns the pool if `work` is one of fixed size. A template for on-demand children gives `None`, because its `count`
-/// is a maximum and not a size.
+/// Returns the pool if `work` is a pool of fixed size. A template, from which children are started on demand, is also
+/// stored as a pool. It gives `None`, because its `count` is a maximum and not a size.
 fn pool_of(work: &mut Work) -> Option<&mut Pool> {
     if let Work::Pool(pool) = work { Some(pool).filter(|pool| pool.process.parameters().is_none()) } else { None }
 }

@@ -33,13 +33,14 @@ pub enum FileCall {
     Download {
         /// The child or pool.
         child: Path,
-        /// The node labels that the new spec requires. If none of the child's current nodes has them, one node that has
-        /// them tries the download.
+        /// The labels that a node must have to run the child under its new spec. If none of the child's current nodes
+        /// has them, the download is tried on one other node that has them.
         require: BTreeSet<Label>,
         /// The file to download.
         file: ChildFile,
     },
-    /// Works like [`Self::Download`] for all files, packages and the image of a process. The nodes also unpack them.
+    /// Asks the nodes that run a child to download and unpack all files, archives and the image of its new spec, before
+    /// that spec is applied. The answer is [`FileReply::Downloading`].
     Prepare {
         /// The child or pool.
         child: Path,

@@ -75,7 +75,8 @@ impl Golden {
         let written: Vec<_> = written.collect();
         for (number, body) in self.bytes(name, &written).iter().enumerate() {
             let read = codec::decode::<T, ENTRY_LIMIT>(body).map_err(|error| error.to_string());
-            // The second decoder, which records coverage, can read only version 1 of the encoding. Skip other bodies.
+            // The bytes are decoded a second time by `self.survey`, which records the enum variants and fields that the
+            // samples cover. It can read only version 1 of the encoding, so skip it for other versions.
             let is_positional = body[0] == VERSION;
             let surveyed = is_positional.then(|| self.survey.read::<T>(name, &body[1..])).transpose();
             let fault = match (read, surveyed) {
@@ -250,7 +251,8 @@ mod tests {
         assert!(matches!(&new[..], [fault] if fault.contains("not in its golden file: 010001 of One(1)")), "{new:?}");
         assert_eq!(compare(root.path(), Mode::Append, &more), [""; 0]);
         assert_eq!(compare(root.path(), Mode::Compare, &more), [""; 0]);
-        // Simulate a changed type: one golden line has the same bytes as this tuple, but the others no longer decode.
+        // Simulate an incompatible change of a type: read the golden file of the enum `Word` as tuples. The comparison
+        // must report the lines that no longer decode.
         let other = compare(root.path(), Mode::Compare, &[(0u32, 70_000u32)]);
         assert!(other.iter().any(|fault| fault.contains("cannot be read any more")), "{other:?}");
     }

@@ -40,7 +40,7 @@ fn check_name(text: &str) -> Result<(), BadName> {
 /// Orders two names or paths exactly as `str` does.
 #[inline]
 pub fn compare_texts(one: &str, other: &str) -> Ordering {
-    // In a debug build, the standard library's comparison is faster than our unoptimized loop.
+    // Use our own comparison only in optimized builds. In a debug build, the standard library's is faster.
     if cfg!(debug_assertions) { one.cmp(other) } else { compare_by_words(one, other) }
 }
 

@@ -25,8 +25,8 @@ pub struct StatusJson {
     pub view: ViewAge,
 }
 
-/// Picks the least fresh of three answers' ages. An answer that the leader has not confirmed is less fresh than a
-/// confirmed one. Otherwise, the oldest is picked.
+/// Picks the least fresh of three query answers, given their ages. An answer that the leader has not confirmed as
+/// current counts as less fresh than any confirmed one. Among the rest, the oldest is picked.
 pub fn weakest([first, second, third]: [ViewAge; 3]) -> ViewAge {
     let trust = |view: &ViewAge| (view.confirmed, std::cmp::Reverse(view.age_ms));
     [second, third].into_iter().fold(first, |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest })

@@ -35,8 +35,8 @@ pub fn check_expiry(expires: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// A request to send messages to a mailbox. Unlike the older `Change::Send`, it can combine a delay with a reply, and
-/// can come from a child.
+/// A request to send messages to a mailbox. Unlike the older `Change::Send`, it can schedule a message for later and
+/// also ask for the worker's reply. A node can also make this request on behalf of one of its children.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Sending {
@@ -61,8 +61,8 @@ impl Sending {
     }
 }
 
-/// The key and the expiry of a [`NewMessage`] are stored in reserved headers. New fields in this public struct would
-/// break the programs that use it.
+/// Methods for the key and the expiry of a message. Both are stored in headers with reserved names, because adding
+/// fields to the public struct [`NewMessage`] would break the programs that construct it.
 impl NewMessage {
     /// Gives the message a key. Messages with the same key run one at a time and in order, and share a state.
     #[must_use]

@@ -28,7 +28,9 @@ pub struct LogRequest {
 }
 
 impl LogRequest {
-    /// Asks for the lines at and below a path. Without `tail`, these are all lines since `since`, or else the last 100.
+    /// Builds a request for the log lines of the members at and below `path`. `tail` is the number of lines from the
+    /// end of each log. Without it, the request asks for all lines since `since`, or for the last 100 if that is `None`
+    /// too.
     pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
         let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
         Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None, node: None } }
@@ -59,7 +61,8 @@ struct LastLine {
     written: (Incarnation, Duration),
     /// The number of lines of that millisecond.
     count: u64,
-    /// Whether a line has arrived since the reconnect. Only that first line is checked for a gap in the log.
+    /// Whether this node has sent a log line since the client reconnected. The client checks only the first such line,
+    /// to see whether lines were missed while it was disconnected.
     overlaps: bool,
 }
 
@@ -83,7 +86,7 @@ impl LogProgress {
         request
     }
 
-    /// Where a stream would continue after the items that have arrived.
+    /// The position from which the log stream would resume if its connection broke now.
     pub fn position(&self) -> &LogResume {
         &self.resume
     }

@@ -5,6 +5,9 @@
 //!                               ▲                   │
 //!                               └──── Settlement ◄──┴───── worker::FromWorker ── worker
 //! ```
+//!
+//! The runner is the part of a node that runs its children. A [`Hand`] is one delivery of a message, and a
+//! [`Settlement`] reports the outcome of that delivery.
 
 pub(crate) mod effects;
 
@@ -180,8 +183,8 @@ pub struct Sent {
     pub accepted: u64,
     /// The messages that were dropped as duplicates, because the mailbox already knew their ids.
     pub known: Vec<Known>,
-    /// For the duplicates in `known`, how many of their originals are waiting, done and so on. A cluster whose state
-    /// machine is older than version 4 reports only zeros.
+    /// The states of the earlier messages whose ids caused the duplicates in `known`: how many are waiting, done and so
+    /// on. A cluster whose state machine is older than version 4 reports only zeros.
     #[serde(default, with = "added::SentDuplicates")]
     pub duplicates: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
@@ -297,8 +300,8 @@ pub enum Leftover {
 /// One delivery of a message, which the cluster sends to the node of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hand {
-    /// The number of the delivery. The deliveries of each node session are numbered from 1 without gaps. A node that
-    /// has received a higher number has therefore received this delivery too.
+    /// The number of the delivery. The deliveries to each node session are numbered from 1 without gaps, in the order
+    /// in which they are sent. A node that has received a higher number has therefore received this delivery too.
     pub number: u64,
     /// The worker that gets the message.
     pub worker: Path,
@@ -381,11 +384,11 @@ pub enum Word {
     /// The node returned the message without passing it to the worker. Either the message waited too long on the node,
     /// or the delivery only tested whether the node is alive.
     Untouched,
-    /// Like [`Self::Done`], but it also changes the key's state or sends further messages. The cluster needs version 7
-    /// of the state machine for this.
+    /// The message is handled, and the worker also changes the state of its key or sends further messages. The cluster
+    /// needs version 7 of the state machine for this.
     DoneWith(Box<Effects>),
-    /// Like [`Self::Failed`], but the worker chooses the retry delay. The cluster needs version 7 of the state machine
-    /// for this.
+    /// The handler failed, and an attempt is charged to the message. The worker chooses the delay before the retry. The
+    /// cluster needs version 7 of the state machine for this.
     RetryAfter {
         /// The error text, with at most [`MAX_FAILURE`] bytes.
         error: String,

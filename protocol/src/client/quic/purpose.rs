@@ -1,9 +1,11 @@
-//! The purpose of a connection, which the dialling side states in its first packet.
+//! The purpose of a connection, such as client requests or Raft heartbeats. The dialling side states it in its first
+//! packet.
 //!
-//! A node must choose the thread for a connection before the handshake begins. At that point it can read only the
-//! connection id that the dialling side picked, so the first bytes of that id carry the purpose. Pando's first release
-//! picks a fully random id, and ignores the purpose in the ids of others. A peer that states a purpose is therefore
-//! newer than that release.
+//! A node needs the purpose to choose the thread for a connection, before the handshake begins. At that point it can
+//! read only the connection id that the dialling side picked, so the first bytes of that id carry the purpose.
+//!
+//! Pando's first release picks a fully random id, and ignores the purpose in the ids of others. A peer that states a
+//! purpose is therefore newer than that release.
 //!
 //! A purpose grants no rights. The node checks it against the certificate after the handshake.
 
@@ -59,16 +61,17 @@ impl Purpose {
         ConnectionId::new(&[&stated[..], &random].concat())
     }
 
-    /// The bytes that stand for this purpose in a connection id. Those of `Session` begin with the byte of `Cluster`,
-    /// because older nodes read only the first byte and do not know `Session`.
+    /// The bytes that encode this purpose in a QUIC connection id. Older nodes do not know `Session`, and read only the
+    /// first byte. So the bytes of `Session` begin with the byte of `Cluster`, which those nodes do know.
     fn bytes(self) -> Vec<u8> {
         if self == Self::Session { [&[Self::Cluster as u8][..], b"sess"].concat() } else { vec![self as u8] }
     }
 }
 
 const MARK: &[u8] = b"pando:";
-/// The length of a connection id, which is the most that QUIC allows. After the purpose, at least 9 bytes remain for
-/// random data. RFC 9000 (section 7.2) requires 8.
+/// The length in bytes of the connection ids that Pando picks, which is the most that QUIC allows. Such an id begins
+/// with up to 11 bytes that say what the connection is for. That leaves at least 9 random bytes, and RFC 9000 (section
+/// 7.2) requires 8.
 const ID_BYTES: usize = 20;
 
 #[cfg(test)]

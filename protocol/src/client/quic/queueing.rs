@@ -1,8 +1,9 @@
 //! A congestion controller that keeps the packet queue of a slow link short, so that Raft heartbeats and lease renewals
 //! do not wait behind bulk data.
 //!
-//! Cubic sends more until packets are lost, so it fills whatever queue the link has. This controller puts a ceiling on Cubic's
-//! window, and lowers it if packets take more than [`QUEUE_TARGET`] longer than they do on the idle path.
+//! The standard algorithm, Cubic, sends more until packets are lost, so it fills whatever queue the link has. This
+//! controller puts a cap on Cubic's congestion window. It lowers the cap if a round trip exceeds that of the idle path
+//! by more than [`QUEUE_TARGET`].
 
 use std::any::Any;
 use std::sync::Arc;
@@ -15,19 +16,21 @@ use quinn_proto::RttEstimator;
 /// The longest queueing delay that a connection accepts before it sends less. It is above the 25 ms for which a peer
 /// may delay an acknowledgement, so that such a delay is not mistaken for a queue.
 const QUEUE_TARGET: Duration = Duration::from_millis(40);
-/// The congestion window is never capped below this many packets. A peer acknowledges only every second packet at once,
-/// so a smaller window could stall on a delayed acknowledgement.
+/// The congestion window is never capped below this many packets. A QUIC peer acknowledges at once only after it has
+/// received two packets, and otherwise waits for a timer. With a smaller window, the sender could sit idle until that
+/// timer fires.
 const FEWEST_PACKETS: u64 = 4;
 /// The initial cap on the congestion window, in packets. It is small because a leader sends a large log entry to all
 /// followers at once, and these connections together must not fill the leader's link.
 const FIRST_PACKETS: u64 = 10;
-/// If round trips stay slow for this long although hardly any data is in flight, a queue cannot be the cause. The
-/// slower round trip then becomes the new baseline of the path.
+/// How long round trips must stay slow, with hardly any data in flight, before the network path itself counts as
+/// slower. So little data cannot fill a queue. The slow round trip then becomes the baseline against which queueing
+/// delay is measured.
 const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
 
-/// The number of packets of a connection that the peer has acknowledged. It grows only while the peer receives data.
-/// Quinn's own count of ACK frames does not show that, because a peer that receives nothing keeps repeating its last
-/// acknowledgement.
+/// The number of packets of a connection that the peer has acknowledged. If it grows, the peer is still receiving our
+/// packets. Quinn's own count of ACK frames cannot show that, because a peer that receives nothing keeps repeating its
+/// last acknowledgement.
 pub fn acknowledged_packets(connection: &Connection) -> u64 {
     connection.congestion_state().into_any().downcast::<CappedCubic>().map_or(0, |controller| controller.packets)
 }
@@ -57,8 +60,9 @@ impl Controller for CappedCubic {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        // If Cubic's window is far above our cap, report the sender as limited by the application. Cubic then stops
-        // growing a window that is never tested against the network.
+        // This controller caps the congestion window of Cubic, so Cubic may see no packet loss and grow its window
+        // without end. Once that window is over twice the cap, tell Cubic that the application has too little to send.
+        // Cubic then stops growing the window.
         let is_capped = self.cubic.window() > self.ceiling.bytes.saturating_mul(2);
         self.cubic.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
         self.packets += 1;
@@ -109,7 +113,8 @@ struct Ceiling {
     idle: Duration,
     /// When the cap on bytes in flight was last lowered. Delays of packets sent before then do not lower it again.
     lowered: Instant,
-    /// The time since which every round trip has been slow although at most `floor` bytes were in flight.
+    /// The time since which every round trip has been slow although hardly any data was in flight. If this lasts for
+    /// [`NEW_PATH_AFTER`], the delay is blamed on the network path and not on a queue.
     late_since: Option<Instant>,
 }
 
@@ -120,7 +125,10 @@ impl Ceiling {
     }
 
     /// Adjusts the cap on bytes in flight after an acknowledgement. The cap grows if the round trip was fast, and
-    /// shrinks if it was slow. `acknowledged` of the `in_flight` bytes have arrived, and the newest left at `sent`.
+    /// shrinks if it was slow.
+    ///
+    /// `in_flight` bytes were outstanding before this acknowledgement, and it confirms `acknowledged` of them. `sent`
+    /// is the send time of the newest packet that it confirms.
     fn note(&mut self, now: Instant, sent: Instant, acknowledged: u64, in_flight: u64) {
         let round_trip = now.saturating_duration_since(sent);
         self.idle = self.idle.min(round_trip);

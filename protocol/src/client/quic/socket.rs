@@ -75,7 +75,8 @@ impl AsyncUdpSocket for Socket {
             let mut watched = ready!(self.io.poll_read_ready(context))?;
             match self.state.recv(self.io.get_ref().into(), buffers, meta) {
                 Ok(packets) => {
-                    // A batch that is not full means that the kernel has no more packets, so wait for the next wakeup.
+                    // If the read returned fewer packets than it had room for, the kernel has no more. Mark the socket
+                    // as not readable, which saves a further read that would find nothing.
                     if packets < buffers.len().min(BATCH_SIZE) {
                         watched.clear_ready();
                     }

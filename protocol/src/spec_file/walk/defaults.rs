@@ -27,7 +27,8 @@ fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
     process.env_files.extend(files);
     process.variable_files = defaults.variable_files.iter().chain(&process.variable_files).cloned().collect();
     process.cwd = process.cwd.take().or_else(|| defaults.cwd.clone());
-    // Inherit the supervisor's user and group only if the child sets no user. That group belongs to another user.
+    // Inherit the supervisor's Unix user and group only if the child sets no user. A child with a user of its own must
+    // not get the group that was meant for the supervisor's user.
     if let Some(default) = defaults.run_as.as_deref()
         && let own = process.run_as.get_or_insert_default()
         && own.user.is_none()

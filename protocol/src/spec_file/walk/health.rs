@@ -80,8 +80,11 @@ impl SpecReader<'_> {
         Some(headers)
     }
 
-    /// Returns the one entry `exec`, `http`, `tcp` or `notify` of a check's table. If there is none or more than one,
-    /// this records a mistake. `earlier` is the number of mistakes before this table was read.
+    /// Returns the key that selects the kind of a health check: `exec`, `http`, `tcp` or `notify`. If the table has
+    /// none or several of them, this records a mistake.
+    ///
+    /// `earlier` is the number of mistakes that were recorded before this table was read. If the table has added one
+    /// since, a missing key is not reported, because it is probably just misspelled.
     fn only_check<'n>(
         &mut self,
         table: &Element,
@@ -97,8 +100,8 @@ impl SpecReader<'_> {
                     format!("both {} and {}: choose one way to tell that the child is {name}", first.key, second.key);
                 self.refuse(&second.key_span, what);
             }
-            // The table names no check, but already has a mistake. That is probably the misspelled check, so add no
-            // error.
+            // The table has none of `exec`, `http`, `tcp` and `notify`, but a mistake in it was already reported. That
+            // mistake is probably a misspelling of one of these keys, so add no second error.
             (None, _) if self.findings.len() > earlier => {}
             (None, _) => self.refuse(&table.span, format!("{name} has no check: add exec, http, tcp or notify")),
         }

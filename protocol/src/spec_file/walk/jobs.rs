@@ -11,8 +11,10 @@ const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];
 /// The keys that mean nothing without `job` or `cron`.
 const OF_JOBS: [&str; 2] = ["timeout", "retries"];
 
-/// Whether only jobs have this spec key, such as `timeout` or `retries`. Inside an inline table, such a key is reported
-/// as unknown, and not as a key of the child that is in the wrong place.
+/// Whether only jobs have this spec key, such as `timeout` or `retries`.
+///
+/// This selects an error message. If an inline table has a key that belongs to the child itself, the usual advice is to
+/// move the key out of that table. A key of jobs is reported as unknown instead.
 pub(in crate::spec_file) fn is_job_key(name: &str) -> bool {
     OF_SCHEDULES.contains(&name) || OF_JOBS.contains(&name)
 }
@@ -23,8 +25,8 @@ impl SpecReader<'_> {
         let cron = fields.get("cron");
         let keys = std::mem::take(&mut member.job);
         let is_job = cron.is_some() || keys.job == Some(true);
-        // Look for keys that lack their `cron` or `job` only if the child has no other mistake. That mistake may be a
-        // misspelled `cron` or `job`.
+        // Finds keys such as `zone` or `retries`, to report them below if the child lacks the `cron` or `job` that they
+        // need. It finds nothing if the child already has a mistake, which may be a misspelled `cron` or `job`.
         let given = |names: &'static [&'static str]| {
             names.iter().filter(move |_| is_readable).filter_map(move |name| fields.entry(name))
         };

@@ -11,8 +11,10 @@ use crate::types::spec::mailbox::MAX_MAIL_BYTES;
 use crate::types::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown};
 use crate::types::spelling::is_one_typo_from;
 
-/// The spec keys that are also allowed as names of environment variables. Other spec keys inside `env` are reported as
-/// misplaced, unless their value is a string. These four became keys later, so older specs may use them there.
+/// Spec keys that are always allowed as names of environment variables.
+///
+/// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These four keys
+/// are exempt because they were added in later releases, and older specs may use them as variable names.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
 
 impl SpecReader<'_> {

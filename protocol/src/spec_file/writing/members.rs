@@ -1,4 +1,4 @@
-//! The keys of each member of a spec, as its file would have them.
+//! Converts each member of a spec back into the keys and values that a spec file would have for it.
 
 use std::time::Duration;
 

@@ -13,8 +13,8 @@ use crate::types::rejection::Rejection;
 use crate::types::session::Observation;
 use crate::types::token::{TokenChange, TokenRole};
 
-/// The name and minimum version of the feature that this kind of change needs. It is `None` if all versions of Pando
-/// support the change.
+/// The feature that a cluster must support to accept this kind of write request. It is `None` if all versions of Pando
+/// support the request.
 pub fn of_change(change: &Change) -> Option<Feature> {
     let (since, name) = match change {
         Change::Send { messages, .. } | Change::SendLater { messages, .. }

@@ -7,7 +7,11 @@
 //!   cell    = occurrence | length | body of the field's value                in ascending order of occurrence
 //! ```
 //!
-//! A field can occur many times in one value, for example once in each row of a list. Occurrences count from 0.
+//! Each added field has one column. If "is a demand" is set, a reader that does not know the field must refuse the
+//! whole value, and otherwise it skips the column.
+//!
+//! A field can occur many times in one value, for example once in each element of a list. Occurrences count from 0, and
+//! each one that differs from the default has a cell.
 
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
@@ -33,8 +37,11 @@ struct FieldColumn<Cells> {
 }
 
 impl NewAppendix {
-    /// Records the next occurrence of a field in the value, such as in the next element of a list. `body` is the
-    /// encoded field, or `None` if the field has its default, which is counted but not stored.
+    /// Records a field that a later release added, each time that the encoder reaches it. In a list of structs, that
+    /// happens once per element.
+    ///
+    /// `body` is the encoded field, which is stored with the index of this occurrence. It is `None` if the field has
+    /// its default, and then only the index advances.
     pub(super) fn push(&mut self, field: Field, body: Option<&[u8]>) -> Result<(), EncodeError> {
         let at = self.0.binary_search_by_key(&field.number, |column| column.field.number).unwrap_or_else(|at| {
             self.0.insert(at, FieldColumn { field, occurred: 0, cells: Vec::new() });
@@ -47,8 +54,8 @@ impl NewAppendix {
         put((column.occurred - 1, body), &mut column.cells)
     }
 
-    /// Writes the appendix to `bytes`, and returns its length. Nothing is written if all collected fields have their
-    /// default value.
+    /// Writes the collected fields, which later releases added, after the encoded value in `bytes`. Returns the number
+    /// of bytes written, which is 0 if all these fields have their default.
     pub(super) fn append_to(self, bytes: &mut Vec<u8>) -> Result<usize, EncodeError> {
         let start = bytes.len();
         for FieldColumn { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
@@ -64,7 +71,8 @@ impl NewAppendix {
 }
 
 impl<'de> Appendix<'de> {
-    /// Splits a body into the bytes of its value and its appendix.
+    /// Splits encoded bytes into the value in its original format, and the appendix with the fields that later releases
+    /// added.
     pub(super) fn split(body: &'de [u8]) -> Result<(&'de [u8], Self), CodecError> {
         let bytes = match body.split_first() {
             Some((&VERSION, value)) => return Ok((value, Self::default())),
@@ -91,8 +99,9 @@ impl<'de> Appendix<'de> {
         Ok((value, Self(columns)))
     }
 
-    /// Returns the encoded value for the next occurrence of the field `number`, such as in the next element of a list.
-    /// Returns `None` if that occurrence has the default value.
+    /// Returns the encoded bytes of the field with this `number`, which a later release added, or `None` if it has its
+    /// default. Call this each time that the decoder reaches the field. In a list of structs, successive calls return
+    /// the field of successive elements.
     pub(super) fn next(&mut self, number: usize) -> Result<Option<&'de [u8]>, DecodeError> {
         let is_wanted =
             |column: &&mut FieldColumn<&[u8]>| column.field.number as usize == number && !column.cells.is_empty();

@@ -36,8 +36,8 @@ pub struct Field {
     pub feature: Feature,
 }
 
-/// A fake type name that is passed through serde. It tells the codec that a field was added in a later release, and
-/// belongs in the appendix after the value. No Rust type can have this name.
+/// A fake type name with which a field identifies itself to the codec through serde. It means that the field was added
+/// in a later release, so the codec stores it after the rest of the value. No Rust type can have this name.
 pub(crate) const MARK: &str = "+";
 
 /// Expands the table of fields that later releases added. Each entry becomes a type to name in `#[serde(with)]`. The
@@ -70,7 +70,8 @@ macro_rules! fields {
             }
         )*
 
-        /// Looks up an added field by its number. Returns `None` if the field is newer than this build.
+        /// Looks up a field that a later release added to a struct, by the number under which it is encoded. Returns
+        /// `None` if the field is newer than this build.
         #[deny(unreachable_patterns, reason = "two rows must not share a number")]
         pub fn field(number: u32) -> Option<Field> {
             let (kind, since, name) = match number {

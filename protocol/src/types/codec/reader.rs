@@ -50,8 +50,8 @@ struct Source<'de, C: Config> {
     appendix: Appendix<'de>,
     /// The bytes that the value may still allocate on the heap.
     memory: usize,
-    /// The bytes that the enclosing field or element has for the next value. If the value's type is larger, it must be
-    /// behind a pointer such as `Box`, so it counts as heap memory.
+    /// The size in memory of the field or element that is being decoded. If the decoded type is larger than that, the
+    /// field must be a pointer such as `Box`. The type's size then counts against the limit on heap memory.
     slot: usize,
 }
 
@@ -232,7 +232,8 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
         visitor.visit_enum(self)
     }
 
-    // The format is positional. The bytes do not describe their type, so nothing can be skipped.
+    // The next three methods fail, because the encoding has no names or type tags. Without knowing a value's type, the
+    // decoder can neither read nor skip it.
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, DecodeError> {
         Err(DecodeError::custom("a type that asks the bytes what they are cannot be read"))

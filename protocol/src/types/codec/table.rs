@@ -151,7 +151,8 @@ fields! {
     332 JobSchedule: Detail since 7, "whether a schedule belongs to a job";
     333 PassedJobs: Detail since 7, "the jobs that a child no longer waits for";
 
-    // Clients of services, options of checks, and streams of tasks: 380 to 399.
+    // The numbers 380 to 399 are for fields about the clients of services, the options of health checks, and the input
+    // and output of tasks.
     380 AllowKey: Demand since 7, "the spec key service.allow";
     381 ProxyProtocolKey: Demand since 7, "the spec key service.proxy_protocol";
     382 CheckOptionKeys: Demand since 7, "the spec keys headers, ready.timeout and ready.every";
@@ -193,8 +194,8 @@ pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a sessio
 /// The requests and commands about scheduled messages.
 pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
 
-/// While the next time of a cron schedule cannot be computed, the cluster remembers which times are not handled yet.
-/// Older versions skip those times.
+/// The version from which a cron schedule keeps its unhandled times while the leader cannot compute its next time. The
+/// schedule can then catch up on them later. Older versions skip those times.
 pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
 
 /// The command that gives a cluster its id.
@@ -213,7 +214,8 @@ pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limit
 /// The routing tables for service addresses, which the leader sends to the nodes, and the queries for a child's ports.
 pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
 
-/// The Raft command with which a new leader restarts the `stop_after` countdown of each child on an unreachable node.
+/// The Raft command with which a new leader restarts the `stop_after` timer of each child on an unreachable node. The
+/// cluster waits for that timer before it replaces the child.
 pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
 /// The command that ends a session and records how long its lease was not renewed.
 pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };

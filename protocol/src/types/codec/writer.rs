@@ -9,8 +9,9 @@ use super::appendix::NewAppendix;
 use super::table::{self as added, Feature, Field, FieldKind, MARK};
 use super::{EXTENDED_VERSION, VERSION, config};
 
-/// Appends the encoding of `value` to `bytes`, without the informational fields that are newer than version `rules`.
-/// Returns the newest feature that a receiver must support to accept the remaining fields.
+/// Appends the encoding of `value` to `bytes`, for a receiver that knows Pando's state machine up to version `rules`.
+/// Newer fields are left out if they are only informational. Returns the newest feature that the receiver must support
+/// to accept the fields that were written.
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {
     write_body(bytes, &|sink| value.serialize(sink), rules)
 }
@@ -62,8 +63,11 @@ impl Writer for Appending<'_> {
 struct BodyWriter<W> {
     out: W,
     appendix: NewAppendix,
-    /// Whether added fields that have their default value are counted. The appendix needs these counts to say which
-    /// occurrence of a field has a value, so turn this off only if the output is discarded.
+    /// Whether to count a field that a later release added even if it has its default value.
+    ///
+    /// Such fields are stored after the value, and only if they are set. In a list of structs, this count is the index
+    /// that tells the decoder which element a stored field belongs to. Without it the indices are wrong, so turn it off
+    /// only if the output is discarded.
     counts_defaults: bool,
     rules: u32,
     demand: Option<Feature>,

@@ -1,8 +1,8 @@
-//! Decodes bodies a second time without the codec, and records which variants, options and containers the samples
-//! cover.
+//! A second, independent decoder for the samples in golden files. It records which enum variants, options and
+//! containers the samples cover, so that a test can report missing samples.
 //!
-//! This decoder follows only the description of the format (bincode 2, standard configuration). The golden bytes thus
-//! also prove that the codec writes that format. It is only for tests, and trusts its input.
+//! This decoder follows only the description of the format (bincode 2, standard configuration). If it can read the
+//! golden bytes, that also proves that Pando's codec writes this format. It is only for tests, and trusts its input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -13,7 +13,7 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-/// The variants, options and containers that occurred in all bodies so far.
+/// Records which enum variants, options and containers the decoded test samples have covered so far.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The indices of the variants that occurred in each enum. The key includes the variant names, because two enums
