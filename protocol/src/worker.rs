@@ -35,10 +35,10 @@ use crate::types::mail::MAX_PAYLOAD;
 use crate::types::mail::effects::{MAX_EFFECTS, MAX_STATE};
 
 /// The most bytes in a JSON line from a worker. It leaves room for the largest reply, state and follow-up messages,
-/// even if JSON escapes each of their bytes as six.
+/// even if JSON turns each of their bytes into a six-byte escape such as `\u0000`.
 pub const MAX_LINE: usize = MAX_EFFECTS * 6 + (64 << 10);
-/// The most bytes in a JSON line to a worker. It leaves room for the largest payload and state, even if JSON escapes
-/// each of their bytes as six.
+/// The most bytes in a JSON line to a worker. It leaves room for the largest payload and state, even if JSON turns each
+/// of their bytes into a six-byte escape such as `\u0000`.
 pub const MAX_LINE_TO_WORKER: usize = (MAX_PAYLOAD + MAX_STATE) * 6 + (256 << 10);
 /// The most invalid lines that a worker may send in a row.
 pub const NONSENSE_IN_A_ROW: u32 = 10;

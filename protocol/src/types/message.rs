@@ -33,11 +33,11 @@ pub const PREVIOUS_ALPN: &[u8] = b"pando/1";
 /// refused before its data is read.
 pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 
-/// The ALPNs that a node accepts in a QUIC handshake, with the versions that it supports first.
+/// The protocol versions (ALPNs) that a node accepts in a QUIC handshake. The supported versions come first.
 ///
-/// The list also has unsupported versions. A node accepts those only to close the connection with an error that names
-/// the versions of both sides, which a failed handshake could not do. A version beyond this list fails in the
-/// handshake.
+/// The list also has unsupported versions, because a failed handshake cannot explain a version mismatch. The node
+/// completes the handshake for those, and then closes the connection with an error that names the versions of both
+/// sides. A version that is not listed fails in the handshake.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
     SPOKEN.into_iter().map(Vec::from).chain(others.filter(|other| !SPOKEN.contains(&other.as_slice()))).collect()
@@ -66,9 +66,9 @@ pub enum Channel {
     Lease = 6,
     /// Messages for the workers on a node.
     Mail = 7,
-    /// One request for the web page, which `pando dashboard` passes on.
+    /// One HTTP request for the web dashboard, which `pando dashboard` relays from the browser.
     Page = 8,
-    /// A stream between nodes that a voter passes on to another voter.
+    /// A node's stream to a voter that is relayed through another voter, because the direct link is broken.
     Forward = 9,
 }
 
@@ -127,7 +127,7 @@ pub enum Call {
         /// The signal.
         signal: Signal,
     },
-    /// Streams [`Item::Event`]s after the one with this number.
+    /// Streams the cluster's events that are newer than the event numbered `after`, as [`Item::Event`]s.
     Events {
         /// The number of the last event that the client has. With 0, it gets all stored events.
         after: u64,
@@ -144,7 +144,8 @@ pub enum Call {
         tail: u32,
         /// Whether new lines are sent as they are written.
         follow: bool,
-        /// Further options. Older clients send none, and older nodes ignore them.
+        /// Further options for reading logs, such as a start time. Older clients send none, and older nodes ignore
+        /// them.
         #[serde(default, with = "added::LogCallOptions")]
         options: Option<LogReadOptions>,
     },
@@ -156,7 +157,7 @@ pub enum Call {
     /// Adds, promotes or removes one member of Raft. A client may repeat this after an unknown outcome, because a
     /// change that is already in effect succeeds. Role: admin.
     Members(MemberChange),
-    /// Several independent changes in one request, each like [`Self::Write`]. The answer is [`Reply::Written`].
+    /// Several independent changes of the replicated state in one request. The answer is [`Reply::Written`].
     Writes(Vec<Write>),
     /// Stores or fetches the files of a spec. The answer is [`Reply::Files`]. Role: admin.
     Files(FileCall),
@@ -164,18 +165,20 @@ pub enum Call {
     Reload(Path),
     /// Streams a backup as [`Item::Backup`]s.
     Backup,
-    /// Has a node check the program that is installed on its machine: [`Reply::Installed`].
+    /// Asks a node to check the `pando-node` program that is installed on its machine, and optionally to restart with
+    /// that program. The answer is [`Reply::Installed`].
     Upgrade {
         /// The node.
         node: NodeName,
         /// Whether the node then restarts with that program.
         restart: bool,
-        /// Whether a voter restarts even if the others are no majority without it.
+        /// Whether to restart a voter even if the remaining voters are too few for a majority.
         force: bool,
     },
-    /// Works like [`Self::Backup`], but needs no leader. The backup holds the whole log of the voter that answers.
+    /// Streams a backup without needing a leader, unlike [`Self::Backup`]. The backup holds the whole log of the voter
+    /// that answers.
     StaleBackup,
-    /// Feeds the input of a task, or takes its output: [`Reply::Task`]. Role: admin.
+    /// Writes to the standard input of a one-off task, or reads its output. The answer is [`Reply::Task`]. Role: admin.
     Task(crate::types::task_streams::TaskCall),
     /// Reads or replaces the certificate of a node: [`Reply::Certificate`]. Role: admin.
     Certificate {

@@ -1,8 +1,8 @@
-//! What a change means, whichever form it has on the wire.
+//! Maps the different wire forms of a request to one [`Operation`].
 //!
 //! Some operations have two variants in [`Change`], such as `Apply` and `ApplyLeaving`, because the first wire format
-//! could not add a field to a variant. Released clients and stored logs use both variants. This module maps them to one
-//! [`Operation`], so only it and the codec's table of features need to tell them apart.
+//! could not add a field to a variant. Released clients and stored logs use both variants. With this module, most code
+//! does not have to tell them apart.
 
 use crate::types::backup::RestoreStep;
 use crate::types::deploy::PlannedChange;
@@ -86,7 +86,7 @@ impl Change {
         if is_dead { Self::RemoveDeadNode(node) } else { Self::RemoveNode(node) }
     }
 
-    /// The target and the messages, if this change sends some.
+    /// The target mailbox and the messages, if this change sends messages.
     pub fn sending_mut(&mut self) -> Option<(&Path, &mut Vec<NewMessage>)> {
         match self {
             Self::Send { to, messages, .. } | Self::SendLater { to, messages, .. } => Some((to, messages)),

@@ -13,15 +13,17 @@ use crate::types::checksum::Checksum;
 pub const MAX_PACKAGE_BYTES: u64 = 1 << 30;
 /// The most files in one entry of the spec key `files`. The same limit applies separately to its folders.
 pub const MAX_PACKAGE_FILES: usize = 100_000;
-/// The most pieces in all packages of one child. Packages are cut into pieces of 1 to 2 MiB. The number is limited
-/// because the child's node receives the checksum of every piece with each run.
+/// The most pieces in all packages (large files, folders, archives and images) of one child. Packages are stored in
+/// pieces of 1 to 2 MiB. The number is limited because the child's node receives the checksum of every piece with each
+/// run.
 pub const MAX_CHILD_PIECES: usize = 2_560;
 /// The most entries in `mounts`.
 pub const MAX_MOUNTS: usize = 64;
-/// The place of the child's own folder in a container.
+/// The path at which a container sees the folder that the node keeps for its child.
 pub const OWN_FOLDER_IN_CONTAINER: &str = "/pando";
 
-/// Files that arrive as a whole. A node unpacks them once.
+/// A set of files that is transferred as one stream of bytes, such as a folder, an archive or a container image. A node
+/// unpacks it once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Package {
@@ -31,8 +33,8 @@ pub struct Package {
     pub kind: PackageKind,
     /// The pieces of the stream, in order.
     pub pieces: Box<[Checksum]>,
-    /// The URL from which nodes download the package, which then consists of a single piece. If this is `None`, the
-    /// voters store the pieces.
+    /// The URL from which nodes download the package. `pieces` then holds a single checksum, for the whole download. If
+    /// this is `None`, the voters store the package.
     pub url: Option<String>,
 }
 
@@ -46,7 +48,7 @@ impl Package {
 /// What the stream of a package holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PackageKind {
-    /// A tar archive without times and owners, which the client has made of local files.
+    /// A tar archive that the client has made of local files. It records no timestamps or file owners.
     Files,
     /// A tar or zip archive of the user.
     Archive,

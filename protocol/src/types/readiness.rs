@@ -1,4 +1,5 @@
-//! Decides when a wait for a tree is over. The command line and the HTTP API share it.
+//! Decides when a client that waits for a tree to get ready can stop waiting. The command line and the HTTP API share
+//! this logic.
 
 use std::time::Duration;
 
@@ -74,8 +75,8 @@ pub struct DeployWatch {
 }
 
 impl DeployWatch {
-    /// Begins to wait for the deployment of the spec with this fingerprint, for at most `limit`. Without a fingerprint,
-    /// it waits for the spec that the first poll reports.
+    /// Begins to wait until a spec is deployed, for at most `limit`. `fingerprint` is the hash that identifies the
+    /// spec. With `None`, this waits for the spec that the tree has at the first poll.
     ///
     /// All children must stay ready for `healthy_for`, or for half of `limit` if that is less.
     pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {

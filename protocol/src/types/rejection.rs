@@ -34,7 +34,7 @@ pub enum Rejection {
         /// Every mistake; at least one.
         mistakes: Vec<SpecMistake>,
     },
-    /// A process would become a supervisor, or the other way round.
+    /// The new spec would turn an existing process into a supervisor, or a supervisor into a process.
     #[error(
         "{path} would turn from a {from} into a {to}: give the new child another name, or apply the spec without {path} \
          first"
@@ -53,7 +53,7 @@ pub enum Rejection {
     /// A limit of the cluster is reached.
     #[error("{what}: at most {limit} are allowed")]
     TooMany {
-        /// A description of what there would be too many of, including the number.
+        /// A description of the things that exceed a limit, with their number, such as "20000 messages in one request".
         what: String,
         /// The limit.
         limit: u64,
@@ -199,10 +199,10 @@ pub enum Rejection {
     NotRestored(String),
 }
 
-/// The start of the reason in [`Rejection::forbidden_send`].
+/// The words that begin the reason in [`Rejection::forbidden_send`], which refuses a child's send to a mailbox.
 ///
-/// This text must never change, because it is the only way to recognize that refusal: the released variant `WrongState`
-/// cannot gain a field for it. Released nodes send the text, and the replicated state holds it in stored replies.
+/// That refusal has no variant of its own. It is a `WrongState` that is recognized only by these words. They must never
+/// change, because older nodes send them and the replicated state holds them in stored replies.
 const FORBIDDEN_SEND: &str = "may not send to";
 
 impl Rejection {
@@ -211,7 +211,8 @@ impl Rejection {
         Self::WrongState { path: child, why: format!("{FORBIDDEN_SEND} {to}: {why}") }
     }
 
-    /// Whether this refusal comes from [`Self::forbidden_send`], on a node of any release.
+    /// Whether this refusal says that a child is not allowed to send to a mailbox. It recognizes the result of
+    /// [`Self::forbidden_send`] from a node of any release.
     pub fn is_forbidden_send(&self) -> bool {
         matches!(self, Self::WrongState { why, .. } if why.starts_with(FORBIDDEN_SEND))
     }

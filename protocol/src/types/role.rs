@@ -13,7 +13,7 @@ pub enum Role {
     Viewer,
     /// A program that feeds mailboxes.
     Producer,
-    /// A person who reads, and starts, stops and moves what an admin has applied.
+    /// A person who may read everything, and may start, stop and move children, but may not apply specs.
     Operator,
 }
 
@@ -40,7 +40,7 @@ impl Role {
         Self::KNOWN.iter().copied().find(|role| role.as_str() == word)
     }
 
-    /// Describes the permissions of the role, as the words that follow "which may".
+    /// Describes the permissions of the role for an error text, such as "read everything and change nothing".
     pub fn permission(self) -> &'static str {
         match self {
             Self::Node => "do everything that a node has to do",

@@ -12,7 +12,8 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     line(text, false)
 }
 
-/// Like [`one_line`], but keeps colours if `colour` is set. No colour lasts beyond the line.
+/// Makes the text safe to show as one line in a terminal, by replacing line breaks and control characters. If `colour`
+/// is set, ANSI colours are kept, but they end with the line.
 pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
     if is_plain(text, b'\t') {
         return text.into();
@@ -37,7 +38,8 @@ pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
     (safe + rest + if is_coloured { RESET } else { "" }).into()
 }
 
-/// Applies [`line()`] to each line of the text, and keeps the line breaks.
+/// Makes text of several lines safe to show in a terminal. It filters each line with [`line()`], and keeps the line
+/// breaks.
 pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
     if is_plain(text, b'\n') {
         return text.into();
@@ -45,7 +47,7 @@ pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
     text.split('\n').map(|each| line(each, colour)).collect::<Vec<_>>().join("\n").into()
 }
 
-/// Whether the text has no unsafe character other than `allowed`.
+/// Whether the text is free of characters that a terminal would obey instead of showing, apart from `allowed`.
 #[inline]
 fn is_plain(text: &str, allowed: u8) -> bool {
     // A quick filter: in UTF-8, every unsafe character begins with a pair of bytes that this closure accepts. It has no

@@ -32,7 +32,7 @@ pub fn no_reply(id: &str, mailbox: &Path, why: &str) -> String {
     format!("no reply to message {id} of {mailbox}: {why}")
 }
 
-/// The reason for [`no_reply`] if the time is over.
+/// Explains that the sender's wait for a reply has timed out after `limit`. The result is a reason for [`no_reply`].
 pub fn reply_is_late(limit: Duration, attempts: &str) -> String {
     format!("none came within {}, and the message stays in the mailbox; {attempts}", human::duration(limit))
 }

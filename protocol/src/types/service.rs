@@ -1,4 +1,4 @@
-//! Where services run: the routes that nodes follow, and the rows that people see.
+//! Describes where services run: the routes by which nodes forward connections, and the listings that users see.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -78,8 +78,8 @@ pub struct ServiceTerms {
     pub allow: Vec<IpNetwork>,
     /// Whether a worker expects the PROXY protocol, so that its node needs the address of the client.
     pub needs_client_address: bool,
-    /// The extra time that a new connection waits if the service has no ready worker because one is being replaced. It
-    /// is the longest time that the old worker may take to stop.
+    /// The extra time that a new connection may wait if no worker is ready because one is being replaced. It equals the
+    /// longest time that the old worker may take to stop.
     pub stop_time: Duration,
 }
 
@@ -89,8 +89,8 @@ impl ServiceTerms {
         self.allow.is_empty() || self.allow.iter().any(|network| network.contains(client))
     }
 
-    /// Whether these options restrict clients or need the client's address. A node that does not know them must not
-    /// serve such a service.
+    /// Whether these options restrict clients or need the client's address. An older node would ignore such options, so
+    /// it must not serve the service.
     pub fn is_binding(&self) -> bool {
         !self.allow.is_empty() || self.needs_client_address
     }

@@ -55,7 +55,8 @@ pub enum RunnerWord {
         /// What happened.
         observation: Observation,
     },
-    /// Tells the voter which session a stream belongs to. It is sent on the streams that carry no heartbeats.
+    /// Tells a voter which session the node holds, so that the voter knows which session the stream belongs to. The
+    /// node sends this on its streams that carry no heartbeats.
     Holds {
         /// The session.
         session: SessionId,
@@ -100,9 +101,9 @@ pub struct SessionRequest {
     pub slots: u32,
     /// The process id of the node.
     pub pid: u32,
-    /// Earlier sessions of this node whose processes are certainly gone. The node knows this if the machine has
-    /// rebooted since. It also knows it if it has taken over the lock of the old guard process and found none of those
-    /// processes.
+    /// Earlier sessions of this node whose processes are certainly gone. There are two proofs of that. Either the
+    /// machine has rebooted since, or the old guard process has released its lock and the node has found none of the
+    /// session's processes.
     pub proven_over: Vec<SessionId>,
     /// The sessions in `proven_over` that ended in an orderly shutdown of the node. Their runs count as stopped, not as
     /// lost.
@@ -164,11 +165,12 @@ pub enum Observation {
     Leaving,
     /// The node has stopped all children, and will start none in this session. The session is over.
     Left,
-    /// Lists the runs from the node's earlier sessions that are still alive or have an exit to report. They continue
-    /// under this session. Only runs whose `on_disconnect` lets them outlive a lease can be among them.
+    /// Hands runs from the node's earlier sessions over to this session. These are runs whose `on_disconnect` let them
+    /// outlive their lease, and that are still alive or have an exit to report.
     ///
-    /// A report without runs marks the start of the session. A run with `on_disconnect` set to `keep` or `stop_after`
-    /// starts only after the cluster has applied this or another report of the session.
+    /// The node also sends this report with empty lists, only to record that it uses the session. That is needed
+    /// because a run with `on_disconnect` set to `keep` or `stop_after` may start only after the cluster has applied
+    /// some report of its session.
     Kept {
         /// The earlier sessions, which are over.
         sessions: Vec<SessionId>,
@@ -186,11 +188,10 @@ pub enum Observation {
     },
     /// The results of messages that were delivered to workers, such as done or failed.
     Settled(Vec<Settlement>),
-    /// The node is stopping this run without an order from the leader. The report keeps the exit that follows from
-    /// counting as a crash.
+    /// The node is stopping this run without an order from the leader, so the coming exit must not count as a crash.
     ///
-    /// A node that shuts down does this if no leader answers or time is short. It also happens if the guard stops a run
-    /// because `stop_after` has passed without a lease renewal.
+    /// This happens in two cases. Either the node shuts down and cannot wait for the leader's order, or the guard stops
+    /// the run because its `stop_after` time has passed without a lease renewal.
     Stopping {
         /// The child.
         path: Path,
@@ -237,7 +238,8 @@ pub struct LocalRestart {
     pub delay: Duration,
     /// How many restarts this report stands for.
     pub count: u32,
-    /// When the first process ended, in milliseconds since the Unix epoch by the node's clock.
+    /// When the process ended for the first of these restarts, in milliseconds since the Unix epoch by the node's
+    /// clock.
     pub first: u64,
     /// When the last one ended.
     pub last: u64,
@@ -253,7 +255,8 @@ impl LocalRestart {
 /// A message from the confirmed leader to a runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaderWord {
-    /// A session is granted. Its lease counts from the moment at which the node sent the request with this nonce.
+    /// The leader grants the node a session. The lease counts from the moment at which the node sent its request, which
+    /// `nonce` identifies.
     Granted {
         /// The nonce of the request.
         nonce: u64,
@@ -299,18 +302,20 @@ pub enum LeaderWord {
         /// The deliveries.
         hands: Vec<Hand>,
     },
-    /// A part of a list of runs that is too large for one frame. The last part comes as [`LeaderWord::Desired`].
+    /// One chunk of the list of runs that the node should have, if that list is too large for one network frame. The
+    /// last chunk comes as [`LeaderWord::Desired`].
     Part(Desired),
-    /// How the runs that the node should have differ from the previous list on this stream. Nodes of the first release
-    /// never get this.
+    /// An update of the list of runs that the node should have. It holds only the differences from the previous list on
+    /// this stream. Nodes of the first release never get this.
     Changes(DesiredChanges),
     /// Where the services run. Only nodes that support version 5 of the replicated state machine get this.
     Routes(Arc<ServiceRoutes>),
     /// The routes together with the options of each service. Nodes that support version 7 of the replicated state
     /// machine get this instead of [`Self::Routes`].
     Routing(Arc<RoutingTable>),
-    /// The version of the replicated state machine that the cluster uses. It arrives before the first messages for
-    /// workers ([`Self::Hands`]) under that version. Only nodes that support version 7 get this.
+    /// Tells the node which version of the replicated state machine the cluster uses. The leader sends this before it
+    /// delivers any mailbox messages ([`Self::Hands`]) under that version. Nodes that do not support version 7 never
+    /// get this.
     Rules(u32),
 }
 
@@ -393,9 +398,9 @@ impl Desired {
 pub struct DesiredChanges {
     /// The log index of the older state.
     pub since: u64,
-    /// The newer state, with only those runs that are new or have changed.
+    /// The runs that the node should have and that are new or have changed since the previous list.
     pub changed: Desired,
-    /// The runs that the newer state does not name any more.
+    /// The runs that were in the node's previous list of runs, but are not in the new one.
     pub gone: Vec<Incarnation>,
 }
 
@@ -406,8 +411,9 @@ pub struct Wanted {
     pub path: Path,
     /// The run.
     pub incarnation: Incarnation,
-    /// The previous run of the child, if it ran on this node in the same session. `delay` then counts from the exit of
-    /// that run. With `None`, `delay` counts from the moment at which the node receives this order.
+    /// The previous run of the child, if it ran on this node in the same session. The node then waits for `delay` from
+    /// the exit of that run before it starts the new one. With `None`, it waits for `delay` from the moment at which it
+    /// learns of the new run.
     pub after: Option<Incarnation>,
     /// How long to wait before the start.
     pub delay: Duration,
@@ -415,7 +421,7 @@ pub struct Wanted {
     pub spec: Arc<ProcessSpec>,
 }
 
-/// Names a run that should end, or that continues under another session.
+/// Identifies a run in the leader's list of runs to stop, or in a node's list of runs that outlived their session.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ending {
     /// The child.

@@ -33,7 +33,7 @@ const SIGNALS: [(&str, u8); 18] = [
     ("SIGWINCH", 28),
 ];
 
-/// The other signal names of Linux. They are accepted as input, but never displayed.
+/// The names of the Linux signals that Pando displays only by number. Users may still give these names as input.
 const OTHER_NAMES: [(&str, u8); 17] = [
     ("SIGIOT", 6),
     ("SIGSTKFLT", 16),

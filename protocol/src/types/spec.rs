@@ -54,7 +54,8 @@ pub use crate::types::signal::Signal;
 
 /// The most children and supervisors in one tree.
 pub const MAX_MEMBERS: usize = 10_000;
-/// The most bytes in a child's command, arguments and environment together. They must fit into one local datagram.
+/// The most bytes in a child's command, arguments and environment together. The node sends them to its guard process in
+/// a single datagram, so they must fit into one.
 pub const MAX_COMMAND_BYTES: usize = 64 << 10;
 /// The smallest base of a backoff. It makes a tight restart loop impossible to configure.
 pub const MIN_BACKOFF: Duration = Duration::from_millis(10);
@@ -71,10 +72,10 @@ pub const MAX_FACTOR: u32 = 100;
 /// restart loop.
 pub const MAX_JITTER: u8 = 90;
 
-/// The most that `max_attempts`, `suspect_after` and `max_node_losses` can be.
+/// The highest allowed value of a mailbox's `max_attempts`, `suspect_after` and `max_node_losses`.
 pub const MAX_ATTEMPTS: u32 = 1_000;
-/// The allowed values of a child's `max_node_losses`. The minimum is 4, because Pando needs two node losses to suspect
-/// a child of killing its nodes, and two more to confirm that.
+/// The allowed values of a child's `max_node_losses`, after which Pando can quarantine it for killing its nodes. The
+/// minimum is 4, because Pando needs two node losses to suspect the child, and two more to confirm that.
 pub const NODE_LOSSES: std::ops::RangeInclusive<u32> = 4..=20;
 /// The most that `prefetch` can be.
 pub const MAX_PREFETCH: u32 = 10_000;
@@ -125,7 +126,7 @@ pub struct SupervisorSpec {
     pub strategy: Strategy,
     /// The restart budget that all its children share. Default 5 within 10 s.
     pub intensity: Intensity,
-    /// Whether the end of significant children ends the supervisor. Default `never`.
+    /// Whether the supervisor shuts down when its children that are marked `significant` end. Default `never`.
     pub auto_shutdown: AutoShutdown,
     /// Whether all processes below the supervisor run on one node and move together. Default true for `one_for_all` and
     /// `rest_for_one`, else false.
@@ -143,7 +144,8 @@ pub struct ChildSpec {
     pub restart: Restart,
     /// The delay before each restart.
     pub backoff: Backoff,
-    /// Whether the end of the child counts for the supervisor's `auto_shutdown`. Default false.
+    /// Whether the end of this child can shut down its supervisor, through that supervisor's `auto_shutdown`. Default
+    /// false.
     pub significant: bool,
     /// The process, pool or supervisor that the child consists of.
     pub work: Work,
@@ -208,7 +210,7 @@ pub struct ProcessSpec {
     /// runs.
     #[serde(default, with = "added::AliveKey")]
     pub alive: Option<Box<LivenessSpec>>,
-    /// The value of `$PORT`. A worker of a pool adds its index.
+    /// The port number that the process gets in `$PORT`. A worker of a pool gets this number plus its index.
     #[serde(default, with = "added::PortKey")]
     pub port: Option<u16>,
     /// The named ports, in order of name.
@@ -267,8 +269,8 @@ pub struct ProcessSpec {
     /// Set if the process is a job, which runs to its end once or on a schedule.
     #[serde(default, with = "added::JobKeys")]
     pub job: Option<Box<JobSpec>>,
-    /// The mailboxes to which the process may send, beyond those that it may use by default. A path also stands for all
-    /// mailboxes below it.
+    /// The mailboxes to which the process may send. A path also covers all mailboxes below it. A process without a
+    /// `user` may always send to the mailboxes of its own tree.
     #[serde(default, with = "added::SendsToKey")]
     pub sends_to: BTreeSet<Path>,
     /// Whether one copy of the process runs on each suitable node, as `count = "every_node"` requests.
@@ -342,7 +344,7 @@ pub enum Restart {
     Temporary,
 }
 
-/// Whether the end of significant children ends their supervisor, as in OTP.
+/// Whether a supervisor shuts down when its children that are marked `significant` end, as in OTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AutoShutdown {
     /// The supervisor keeps running.
@@ -415,8 +417,8 @@ pub enum Ready {
     },
     /// The process is ready when an HTTP request or a TCP connection first succeeds.
     Network {
-        /// The HTTP or TCP check. The codec marks it as a field that was added in a later release. That keeps this
-        /// variant from being sent to an older program, which could not decode it.
+        /// The HTTP or TCP check. Older programs cannot decode this variant. The attribute below marks the field as
+        /// new, which keeps the codec from sending it to them.
         #[serde(default, with = "added::ReadyNetwork")]
         check: Box<NetworkCheck>,
         /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
@@ -494,7 +496,7 @@ impl Default for Backoff {
     }
 }
 
-/// The setting that gives a process more time is the greater one.
+/// Orders shutdown settings by the time that they give a process to stop. More time is greater.
 impl Ord for Shutdown {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         let time = |shutdown: &Self| match *shutdown {
@@ -573,7 +575,8 @@ impl ChildSpec {
         self.with_workers((0..self.template().map_or(pool.count, |_| 0)).map(ChildId::index))
     }
 
-    /// Works like [`Self::as_supervisor`], with workers of these names.
+    /// Expands a pool into a supervisor with one worker for each of `names`. Returns `None` if this child is not a
+    /// pool.
     pub fn with_workers(&self, names: impl IntoIterator<Item = ChildId>) -> Option<SupervisorSpec> {
         let Work::Pool(Pool { count: _, intensity, process }) = &self.work else { return None };
         let worker = |id| ChildSpec {
@@ -594,7 +597,7 @@ impl ChildSpec {
 }
 
 impl Backoff {
-    /// The `n`-th delay (from 0) without jitter, which is its upper bound.
+    /// The longest possible delay before restart number `n` (from 0). This is the delay without jitter.
     pub fn longest(&self, n: u32) -> Duration {
         let mut delay = self.base;
         for _ in 0..n {
@@ -606,7 +609,7 @@ impl Backoff {
         delay.min(self.cap)
     }
 
-    /// The `n`-th delay (from 0) with full jitter, which is its lower bound.
+    /// The shortest possible delay before restart number `n` (from 0). This is the delay that full jitter leaves.
     pub fn shortest(&self, n: u32) -> Duration {
         // Computes in `u128` to avoid an overflow. The spec may not be validated yet, so the delay can be as long as
         // `Duration::MAX`.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::ids::{Incarnation, NodeName, Path};
 
-/// The most bytes of input that a client should send at once. An answer has about as much output.
+/// The most bytes of input that a client should send to a task in one request. One answer carries at most about the
+/// same amount of the task's output.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// A request about the streams of one run of a task.
@@ -33,12 +34,13 @@ impl TaskCall {
     }
 }
 
-/// What a client does with the streams. A node answers within about a second, even if nothing has happened.
+/// What a client does with the standard input or output of a task. A node answers within about a second, even if the
+/// task has read or written nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StreamStep {
-    /// Asks for the task's output from the piece with this number on. Pieces are numbered from 0. The node then forgets
-    /// all earlier pieces.
+    /// Asks for the task's output, which the node holds in pieces that are numbered from 0. The answer begins at the
+    /// piece with this number, and the node forgets all earlier pieces.
     Read(u64),
     /// Offers bytes of input that begin at this position.
     Write(u64, Bytes),
@@ -54,7 +56,7 @@ pub enum TaskReply {
     Output(Vec<OutputPiece>),
     /// The output has ended, and the client has all of it.
     OutputEnded,
-    /// The task has taken so many bytes of input in all.
+    /// The total number of input bytes that the task has accepted so far.
     InputTaken(u64),
     /// The task takes no further input.
     InputClosed,

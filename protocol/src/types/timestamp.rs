@@ -27,7 +27,8 @@ pub fn to_second(at: u64) -> String {
     full(at - at % 1_000).replace(".000Z", "Z")
 }
 
-/// Like [`full`], but without the date if that is the date of `now`. This is for screens that are redrawn.
+/// Formats `at` as a time of day if it lies on the same date as `now`, and with its date otherwise. This is for screens
+/// that are redrawn.
 pub fn short(at: u64, now: u64) -> String {
     if at / DAY == now / DAY { time_of_day(at) } else { full(at) }
 }

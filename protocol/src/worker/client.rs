@@ -47,7 +47,7 @@ pub enum WorkerError {
     /// Reading from the socket or writing to it failed.
     #[error("cannot {what} the node")]
     Io {
-        /// The operation that failed, as words for the error text.
+        /// The I/O operation that failed, as a phrase that goes into the error text.
         what: &'static str,
         /// The error of the operating system.
         source: io::Error,
@@ -96,7 +96,7 @@ pub struct Worker {
     waiting: VecDeque<Delivery>,
     /// The ids of the messages that are started but not finished. The node accepts progress reports only for these.
     in_progress: HashSet<String>,
-    /// The outgoing lines. The bytes from `written` on are not written yet.
+    /// The buffer of JSON lines for the node. The bytes from the offset `written` on have not been sent yet.
     output: Vec<u8>,
     written: usize,
     starts: bool,
@@ -133,8 +133,8 @@ impl Worker {
             concurrency: 1,
             is_ready: false,
             is_over: false,
-            // Every node sets `PANDO_INCARNATION`. Only nodes that support state and follow-up messages also set
-            // `PANDO_NODE_SOCKET`.
+            // Detect an old node by the environment. Every node sets `PANDO_INCARNATION`, but only nodes that support
+            // state and follow-up messages also set `PANDO_NODE_SOCKET`.
             is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
         })
@@ -149,15 +149,15 @@ impl Worker {
         self
     }
 
-    /// Sets the most messages that the worker holds at once, at least 1. This needs [`Self::starts`]. The default is
-    /// the `prefetch` of the mailbox.
+    /// Sets the most messages that the worker holds at once, at least 1. The default is the `prefetch` of the mailbox.
+    /// This has an effect only if the worker reports when it starts each message, which [`Self::starts`] turns on.
     pub fn prefetch(mut self, prefetch: u32) -> Self {
         self.prefetch = Some(prefetch.max(1));
         self
     }
 
-    /// Sets the most messages that [`Self::run`] handles at once, at least 1. The default is 1, and a higher value
-    /// implies [`Self::starts`].
+    /// Sets the most messages that [`Self::run`] handles at once, at least 1. The default is 1. With a higher value,
+    /// the worker also reports when it starts each message, as with [`Self::starts`].
     ///
     /// If the worker crashes while it handles several messages, Pando retries half of them at a time to find the one at
     /// fault.
@@ -166,8 +166,8 @@ impl Worker {
         self
     }
 
-    /// A handle with which a handler reports progress. A caller of [`Self::next`] must call [`Self::flush`] to send the
-    /// reports.
+    /// Returns a handle with which a handler reports progress. Code that takes messages with [`Self::next`] instead of
+    /// [`Self::run`] must call [`Self::flush`] to send these reports to the node.
     pub fn progress(&self) -> Progress {
         Progress(self.progress.0.clone())
     }
@@ -183,7 +183,9 @@ impl Worker {
         self.run_with_details(|message, _| handle(message)).await
     }
 
-    /// Like [`Self::run`], for a handler that also wants the details of each message.
+    /// Handles messages until the worker is stopped, as [`Self::run`] does. The handler also gets the
+    /// [`MessageDetails`], which say whether a sender waits for the reply and whether the message may have been handled
+    /// before.
     pub async fn run_with_details<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message, MessageDetails) -> F,
@@ -193,8 +195,8 @@ impl Worker {
         self.run_deliveries(move |delivery| handle(delivery.message, delivery.details)).await
     }
 
-    /// Like [`Self::run`], for a handler that also wants the message's key and the state of that key as bytes. The
-    /// handler may return [`Effects`] to change the state or send messages.
+    /// Handles messages until the worker is stopped, as [`Self::run`] does. The handler also gets the message's key,
+    /// and the state of that key as bytes. It may return [`Effects`] to change the state or send messages.
     pub async fn run_deliveries<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Delivery) -> F,
@@ -273,8 +275,8 @@ impl Worker {
         let done = if is_plain(&effects) {
             FromWorker::Done { ids: vec![id.to_owned()], reply: effects.reply }
         } else {
-            // Leaves the reply out of the size check. The node may drop the reply, so only the node knows whether its
-            // size counts.
+            // Check the size of the state and follow-up messages without the reply. The node drops a reply that no
+            // sender waits for, so only the node knows whether the reply counts towards the size limit.
             let reply = effects.reply.take();
             if let Err(failure) = self.check(&effects) {
                 return self.failed(id, &failure);
@@ -391,7 +393,7 @@ impl Worker {
     fn stop_and_return_waiting(&mut self) {
         self.is_over = true;
         let ids: Vec<String> = self.waiting.drain(..).map(|delivery| delivery.message.id).collect();
-        // The ids are split over several lines, so that no line is too long.
+        // Return the messages in batches of 100 ids, so that no JSON line to the node gets too long.
         for ids in ids.chunks(100) {
             self.send(&FromWorker::Returned { ids: ids.to_vec() });
         }

@@ -1,7 +1,8 @@
 //! The JSON fields of a worker's result that carry the new state, follow-up messages and a retry delay.
 //!
-//! If one of these fields is invalid, the message fails with an error that explains the mistake. Refusing the whole
-//! result instead would leave the message with its worker until `handling_timeout`.
+//! If one of these fields is invalid, the node treats the result as a failure of the message, with an error that
+//! explains the mistake. If the node refused the result instead, the message would stay unfinished until its
+//! `handling_timeout`.
 
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ impl EffectFields {
         self.state.is_none() && self.state_base64.is_none() && self.delete_state.is_none() && self.send.is_none()
     }
 
-    /// Parses the change of state and the follow-up messages. It does not check sizes, because the total includes the
-    /// reply, which the node may still drop.
+    /// Parses the change of state and the follow-up messages. The node checks their size later. The size limit also
+    /// covers the reply, which the node first drops if no sender waits for it.
     pub(super) fn read(self) -> Result<Effects, String> {
         let deletes = field("delete_state", self.delete_state)? == Some(true);
         let state = match (state(self.state, self.state_base64)?, deletes) {
@@ -54,7 +55,8 @@ impl EffectFields {
     }
 }
 
-/// Whether `send` is a list in which an object has the field `to`.
+/// Whether the raw JSON field `send` looks like a list of follow-up messages. That is so if at least one of its entries
+/// is an object with the field `to`, which names a mailbox.
 pub(super) fn names_a_target(send: &RawField) -> bool {
     #[derive(Deserialize)]
     struct Entry {
@@ -162,8 +164,8 @@ impl Serialize for FollowUpObject<'_> {
         let mut rest = message.clone();
         let (headers, (key, expiry)) = match rest.take_key_and_expiry() {
             Ok(taken) => (&rest.headers, taken),
-            // The key or expiry is invalid. The headers that hold them are sent unchanged, so that the node finds the
-            // mistake and reports it.
+            // The message's key or expiry, which it stores in reserved headers, is invalid. Send all headers unchanged,
+            // so that the node finds the mistake and reports it.
             Err(_) => (&message.headers, (None, None)),
         };
         if let Some(key) = key {

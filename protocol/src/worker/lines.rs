@@ -14,8 +14,8 @@ pub struct Lines {
     from: usize,
     /// The offset up to which `bytes` has been searched for the next newline.
     scanned: usize,
-    /// Set while the rest of an oversized line is being dropped. It counts the bytes that were dropped since `TooLong`
-    /// was last returned.
+    /// Set while the rest of an oversized line is being dropped. It counts the dropped bytes since the last report of
+    /// `Line::TooLong`, because that report is repeated each time that another `limit` bytes are dropped.
     skipped: Option<usize>,
 }
 
@@ -24,8 +24,8 @@ pub struct Lines {
 pub enum Line<'l> {
     /// A complete line.
     Whole(&'l [u8]),
-    /// A line that exceeds the length limit, and is dropped. A very long line yields this again each time that it grows
-    /// by that limit.
+    /// A line that exceeds the maximum length, and is dropped. A very long line is reported repeatedly, once for each
+    /// further maximum length that arrives.
     TooLong,
 }
 

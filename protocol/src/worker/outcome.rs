@@ -35,7 +35,8 @@ impl Failure {
         Self { error: error.to_string(), consequence: Consequence::Retry }
     }
 
-    /// Like [`Self::retry`], but with this delay instead of the mailbox's.
+    /// A failure that may be temporary, with its own retry delay. An attempt is charged. If the message has attempts
+    /// left, it is retried after `delay` instead of the mailbox's `retry_delay`.
     pub fn retry_after(delay: Duration, error: impl fmt::Display) -> Self {
         Self { error: error.to_string(), consequence: Consequence::RetryAfter(delay) }
     }
@@ -54,8 +55,9 @@ impl Failure {
         Self { error: String::new(), consequence: Consequence::Quit }
     }
 
-    /// Stops the worker like [`Self::quit`], but the message has run and may be at fault. The message is not returned
-    /// to the mailbox. The program must exit afterwards, and Pando then treats that exit as a crash on this message.
+    /// A failure that stops the worker and may be the fault of the message. The worker takes no further messages, and
+    /// unlike with [`Self::quit`], it does not return this one to the mailbox. The program must exit afterwards, and
+    /// Pando then treats that exit as a crash on this message.
     pub fn crash() -> Self {
         Self { error: String::new(), consequence: Consequence::Crash }
     }
@@ -83,7 +85,7 @@ impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Failure {
         let mut text = error.to_string();
         let mut cause = error.source();
         while let Some(next) = cause {
-            // Some errors have their cause in their own text already.
+            // Append the text of each cause, unless the error's text already contains it.
             let message = next.to_string();
             if !text.contains(&message) {
                 text = format!("{text}: {message}");

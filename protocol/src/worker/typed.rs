@@ -77,8 +77,8 @@ impl Worker {
 pub struct Incoming<B, S = ()> {
     /// The payload. An empty one is read as `null`.
     pub body: B,
-    /// The state of the key, or the default value if the key has none. It is saved if the handler changes it and succeeds.
-    /// A type without data, such as `()`, leaves the stored state alone.
+    /// The state of the message's key, or the default value if the key has none. It is saved if the handler changes it
+    /// and succeeds. If `S` holds no data, as with `()`, the stored state stays unchanged.
     pub state: S,
     /// The key.
     pub key: Option<String>,
@@ -91,7 +91,8 @@ pub struct Incoming<B, S = ()> {
     pub redelivered: bool,
     /// The headers.
     pub headers: Headers,
-    /// The follow-ups so far. The cell lets a handler call `send` while it borrows other fields of the message.
+    /// The follow-up messages that the handler has added so far. The cell lets a handler call `send` while it borrows
+    /// other fields of the message.
     follow_ups: RefCell<Vec<FollowUp>>,
     is_state_deleted: bool,
     /// The handle for progress reports. It is `None` in a test.

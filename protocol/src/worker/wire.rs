@@ -61,8 +61,8 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Builds a delivery from a message in the cluster's internal form. That form carries the key, the state and the
-    /// redelivery flag as reserved headers, which this moves into their own fields.
+    /// Builds what a worker receives from a message as the cluster stores it. The cluster carries the key, the key's
+    /// state and the redelivery flag in reserved headers. This moves them from the headers into fields of their own.
     pub fn new(mut message: Message) -> Self {
         let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
         let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
@@ -116,7 +116,8 @@ pub enum FromWorker {
         starts: bool,
         /// The most messages that the worker wants to hold, at least 1. `None` means the `prefetch` of its mailbox.
         prefetch: Option<u32>,
-        /// How many messages the worker handles at once. If this is `None`, the node infers it.
+        /// How many messages the worker handles at once. If this is `None`, the node infers the number from how many
+        /// messages the worker starts at once.
         concurrency: Option<u32>,
     },
     /// The worker starts a message.
@@ -133,7 +134,7 @@ pub enum FromWorker {
     Done {
         /// The ids of at least one message.
         ids: Vec<String>,
-        /// The reply for the sender. It needs exactly one id.
+        /// The reply for the sender. It is allowed only if `ids` names exactly one message.
         reply: Option<Payload>,
     },
     /// The worker could not handle a message.
@@ -150,7 +151,7 @@ pub enum FromWorker {
         /// The ids of at least one message.
         ids: Vec<String>,
     },
-    /// A `done` with a change of state or with follow-ups.
+    /// The worker has handled a message, and also changes the state of its key or sends follow-up messages.
     DoneWith {
         /// The id of the message.
         id: String,
@@ -210,11 +211,13 @@ impl FromWorker {
         Self::from_fields(LineFields::parse(line)?)
     }
 
-    /// Reads a line as a node does. `has_key` says whether the message with an id has a key.
+    /// Parses a line of JSON from a worker, as a node does. `has_key` says whether the message with a given id has a
+    /// key.
     ///
     /// Workers may add fields of their own to a `done` line, and could use names such as `state` or `send` for
-    /// unrelated data. So the fields for state and follow-up messages take effect only if the message has a key, or if
-    /// `send` has an entry with `to`. Otherwise they are ignored, and the returned flag is true.
+    /// unrelated data. So these fields count as a new state and follow-up messages only if the message has a key, or if
+    /// an entry of `send` names a mailbox in `to`. Otherwise they are ignored. The returned flag says whether any were
+    /// ignored.
     pub fn parse_for(line: &[u8], has_key: impl Fn(&str) -> bool) -> Result<(Self, bool), String> {
         let mut fields = LineFields::parse(line)?;
         let LineFields { kind, id, ids, state, state_base64, delete_state, send, .. } = &mut fields;
@@ -397,8 +400,8 @@ pub(super) fn bytes(
     Ok(Some(found))
 }
 
-/// Cuts an oversized reply to one byte more than `MAX_PAYLOAD`. That is still too large, so the cluster drops the reply
-/// and informs the sender, but the rest of it need not be transferred.
+/// Truncates an oversized reply to `MAX_PAYLOAD + 1` bytes. The cluster drops any reply above `MAX_PAYLOAD` and gives
+/// the waiting sender an error. One excess byte is enough to cause that, so the rest need not be transferred.
 fn cut(reply: Payload) -> Payload {
     if reply.len() > MAX_PAYLOAD { reply.bytes()[..=MAX_PAYLOAD].to_vec().into() } else { reply }
 }
@@ -530,8 +533,8 @@ fn write_reply<M: SerializeMap>(line: &mut M, reply: Option<&Payload>) -> Result
     }
 }
 
-/// Writes bytes as a text field, or as a base64 field if that is shorter. Older nodes limit the length of a line to
-/// what base64 needs, so they could refuse heavily escaped text.
+/// Writes bytes as a JSON text field, or as a base64 field if that is shorter. Text with many escapes can be much
+/// longer than base64, and could exceed the line length that older nodes accept.
 pub(super) fn write_compactly<M: SerializeMap>(
     line: &mut M,
     names: [&str; 2],

@@ -16,7 +16,8 @@ use crate::types::schedule::SendTime;
 use crate::types::spec::TreeSpec;
 use crate::types::token::TokenChange;
 
-/// A change, with the client id and sequence number that make a retry apply once.
+/// A request to change the replicated state. The cluster recognizes a retry by its client id and sequence number, and
+/// applies the change only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     /// The client that sends the change.
@@ -58,10 +59,9 @@ pub enum Change {
     /// Forgets a node whose machine an operator has declared dead. Children whose `on_disconnect` let them run on
     /// without a lease now count as ended, and start elsewhere. This is refused while the node may still hold a lease.
     RemoveDeadNode(NodeName),
-    /// Works like [`Self::Apply`], and also says what happens to the remaining messages of mailboxes that the new spec
-    /// removes.
+    /// Makes a tree match this spec. If that removes a mailbox, the [`Leftover`] says what happens to its messages.
     ApplyLeaving(TreeSpec, Leftover),
-    /// Works like [`Self::Delete`], and also says what happens to the remaining messages in the tree's mailboxes.
+    /// Stops and deletes a tree. The [`Leftover`] says what happens to the messages that remain in its mailboxes.
     DeleteLeaving(TreeName, Leftover),
     /// Gives a pool another number of workers, until its spec is applied again.
     Scale {
@@ -74,8 +74,8 @@ pub enum Change {
     Send {
         /// The worker or pool.
         to: Path,
-        /// The messages. There may be at most [`crate::mail::MAX_BATCH`], with [`crate::mail::MAX_BATCH_BYTES`]
-        /// together.
+        /// The messages to send. There may be at most [`crate::mail::MAX_BATCH`] of them, with a total size of at most
+        /// [`crate::mail::MAX_BATCH_BYTES`].
         messages: Vec<NewMessage>,
         /// Set if the sender asks for a reply, which is possible only for a single message. The value is the name in
         /// the certificate of the only client that may read the reply. With `None`, no reply is stored.
@@ -124,7 +124,7 @@ pub enum Change {
     },
     /// Takes one step of restoring a backup.
     Restore(Box<RestoreStep>),
-    /// Like [`Self::Send`], but no worker gets the messages before they are due.
+    /// Puts messages into a mailbox for later. No worker gets them before they are due.
     SendLater {
         /// The worker or pool.
         to: Path,
@@ -189,8 +189,8 @@ pub struct Difference {
     pub what: DifferenceKind,
     /// The spec keys that differ. The list is empty unless the member's spec changes.
     pub keys: Vec<String>,
-    /// The other member that keeps this member from starting. If `what` is `Changed`, it is a supervisor above this
-    /// member that is down. Otherwise it is a removed child that must end first.
+    /// Another member that keeps the changed member from starting. If `what` is `Changed`, this is the path of an
+    /// ancestor supervisor that is down. Otherwise it is the path of a removed child that must end first.
     #[serde(default, with = "added::WaitsFor")]
     pub waits_for: Option<Path>,
     /// The number of processes that a rolling update replaces at a time. It is set only if this member waits for its

@@ -21,7 +21,8 @@ pub struct LogPosition {
 /// How far each log of one node has been read. A log that is not listed is read from its start.
 pub type LogPositions = BTreeMap<Path, LogPosition>;
 
-/// Options of [`Call::Logs`](super::Call::Logs). A client that sends them also gets [`Item::LogStart`](super::Item::LogStart).
+/// Options for reading logs with [`Call::Logs`](super::Call::Logs). A client that sends them also gets
+/// [`Item::LogStart`](super::Item::LogStart) items, whose positions let it resume a broken stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogReadOptions {
     /// Leaves out stored lines from before this time, counted from the Unix epoch.
@@ -40,9 +41,10 @@ pub struct LogReadOptions {
 pub struct LogResume {
     /// How far the client has read the logs of each node that answered before the stream broke.
     pub positions: BTreeMap<NodeName, LogPositions>,
-    /// When the client began to follow the logs. Nodes that are missing from `positions` send all lines since then.
+    /// When the client began to follow the logs. A node that had not answered before the stream broke has no entry in
+    /// `positions`, so it sends all lines since this time.
     pub began: Duration,
-    /// The number of recent lines that the original request asked for. Nodes that are missing from `positions` send at
-    /// least this many.
+    /// The number of recent lines that the original request asked for. A node that had not answered before the stream
+    /// broke has no entry in `positions`, so it sends at least this many lines.
     pub tail: u32,
 }

@@ -23,7 +23,7 @@ pub enum Freshness {
 /// A read of the replicated state. Each variant names the [`Found`] that answers it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The rows of all trees, or of what lies at and below a path: [`Found::Tree`].
+    /// The status of all members, or of the members at and below a path: [`Found::Tree`].
     Tree(Option<Path>),
     /// Why a member is in its state, and what happens next: [`Found::Explanation`].
     Explain(Path),
@@ -98,7 +98,7 @@ pub enum Query {
     Tokens(Option<TokenHash>),
     /// The stored specs of a tree: [`Found::Specs`].
     Specs(TreeName),
-    /// The same as [`Self::Tree`], with the memory and CPU that each child uses.
+    /// The status of all members, or of those at and below a path, with the memory and CPU that each child uses.
     Usage(Option<Path>),
     /// Scheduled messages in the order in which they are due: [`Found::Messages`].
     Scheduled {
@@ -106,7 +106,7 @@ pub enum Query {
         of: Path,
         /// The due time and the number of the last message of the previous page.
         after: (u64, u64),
-        /// The most messages to return in one page, as for [`Self::Messages`].
+        /// The most scheduled messages to return in one page. A short page does not mean that the list has ended.
         limit: u32,
         /// Whether to include headers and whole payloads.
         whole: bool,
@@ -125,9 +125,9 @@ pub enum Query {
     Keys {
         /// The mailbox.
         of: Path,
-        /// Only the keys after this one. It is empty for the first page.
+        /// Lists only the message keys that sort after this string. The string is empty for the first page.
         after: String,
-        /// The most keys to return in one page, as for [`Self::Messages`].
+        /// The most keys to return in one page. A short page does not mean that the list has ended.
         limit: u32,
         /// Whether to include whole states.
         whole: bool,

@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::{Backoff, ChildSpec, ExitAction, Intensity, MAX_MAX_RESTARTS, Restart, Work};
 
 /// Detects a supervisor's restart budget that can never be exhausted, because the backoff delays let too few crashes
-/// fit into its window. Returns the most crashes that `children` can have in one window in that case. Returns `None` if
-/// the budget can be exhausted, or if something other than the backoff prevents that.
+/// fit into its window. In that case, it returns the most crashes that `children` can have in one window. It returns
+/// `None` if the budget can be exhausted, or if the backoff is not the obstacle.
 ///
-/// The estimate errs towards `None`. It assumes that a nested supervisor, or a child with its own budget, can fail
-/// after every single delay, although it really needs several crashes to fail once.
+/// The count may be too high, so that no usable budget is refused. For example, it assumes that a nested supervisor can
+/// fail after every delay, although that supervisor may need several crashes to fail once.
 pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[ChildSpec]) -> Option<u32> {
     if is_refused_already(max_restarts, within) {
         return None;
@@ -31,7 +31,8 @@ pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[Chil
     delayed.then_some(most)
 }
 
-/// Works like [`most_crashes`] for a child's own budget.
+/// Detects a child's own restart budget that can never be exhausted, because its backoff lets too few crashes fit into
+/// the window. Returns the most crashes that fit in that case, and `None` otherwise.
 pub(super) fn most_crashes_alone(max_restarts: u32, within: Duration, child: &ChildSpec) -> Option<u32> {
     if is_refused_already(max_restarts, within) || !is_restarted(child) {
         return None;
@@ -98,8 +99,9 @@ impl Sums {
 
     /// The least time that this many consecutive restarts of one child can take.
     ///
-    /// A run that stays healthy for `reset_after` resets the backoff, which may be quicker than waiting for the long
-    /// delays. So this tries each number of resets. Delays only grow, so it is quickest to space the resets evenly.
+    /// Backoff delays grow with each restart, but a run that stays healthy for `reset_after` sets them back to the
+    /// shortest. Such a run can take less time than the long delays that it avoids. So this tries each number of
+    /// resets, spaced evenly among the restarts, and returns the smallest total.
     fn least(&self, restarts: u32) -> Duration {
         let mut least = self.first(restarts);
         for rows in 2..=restarts {
@@ -221,8 +223,8 @@ mod tests {
     fn a_child_that_never_charges_its_supervisor_spends_nothing() {
         let unlimited = changed(process(slow()), |spec| spec.intensity = Some(Intensity::Unlimited));
         assert_eq!(most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]), Some(1));
-        // No child charges the supervisor's budget here. The backoff is then not the reason why the budget is never
-        // exhausted, so nothing is reported.
+        // The only child has an unlimited budget of its own, so its crashes never count against the supervisor's. The
+        // check reports only budgets that the backoff makes impossible to exhaust, so it reports nothing here.
         assert_eq!(most_crashes(1, millis(50), &[unlimited]), None);
     }
 

@@ -63,8 +63,8 @@ impl fmt::Display for OnDisconnect {
     }
 }
 
-/// The wire form of [`OnDisconnect`]. Each variant that is newer than the first release holds a field that the codec
-/// marks as added later. That keeps the variant from being sent to an older program, which could not decode it.
+/// The wire form of [`OnDisconnect`]. Programs of the first release cannot decode `Continue` and `StopAfter`. Each of
+/// those variants therefore has a field that is marked as new, which keeps the codec from sending it to such a program.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "OnDisconnect")]
 enum EncodedChoice {

@@ -67,7 +67,7 @@ impl ProcessSpec {
         self.files.iter().filter(|file| file.url.is_none()).map(|file| file.checksum).chain(pieces.copied())
     }
 
-    /// The packages of the process, and the archive of its image.
+    /// All large files, folders and archives that the process needs, including the archive of its container image.
     pub fn all_packages(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().chain(self.image.as_ref().map(|image| &image.archive))
     }
@@ -77,8 +77,9 @@ impl ProcessSpec {
         !self.files.is_empty() || self.all_packages().next().is_some()
     }
 
-    /// Whether the process has packages, an image or download headers. To fetch such files ahead of a start, nodes need
-    /// the whole process spec, which [`FileCall::Prepare`](crate::files::FileCall::Prepare) sends.
+    /// Whether a node needs the whole process spec to fetch the process's files ahead of its start. That is so if the
+    /// process has packages (large files, folders or archives), an image or download headers.
+    /// [`FileCall::Prepare`](crate::files::FileCall::Prepare) then sends the spec.
     pub fn must_be_prepared(&self) -> bool {
         self.all_packages().next().is_some() || !self.download_headers.is_empty()
     }

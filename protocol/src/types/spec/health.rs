@@ -16,8 +16,10 @@ pub struct LivenessSpec {
     pub check: LivenessCheck,
     /// The pause before each check. Default 10 s.
     pub every: Duration,
-    /// The time that one check may take. Default 5 s. If the process must send `WATCHDOG=1` instead, this is extra time
-    /// beyond its deadline, and zero by default.
+    /// The time that one liveness check may take. Default 5 s.
+    ///
+    /// With a watchdog check, in which the process must send `WATCHDOG=1` regularly, this is instead a grace period
+    /// that is added to the watchdog's deadline. Its default is then zero.
     pub timeout: Duration,
     /// The process is unhealthy after so many failed checks in a row. Default 3.
     pub failures: u32,
@@ -176,7 +178,8 @@ impl ProcessSpec {
         self.check_options.as_deref().unwrap_or(&NONE)
     }
 
-    /// The value of `$WATCHDOG_USEC`, if the process must send `WATCHDOG=1`.
+    /// The interval at which the process must send `WATCHDOG=1`, if its liveness check is a watchdog. The process gets
+    /// this value in `$WATCHDOG_USEC`.
     pub fn watchdog(&self) -> Option<Duration> {
         self.alive.as_ref().filter(|alive| alive.check == LivenessCheck::Notify).map(|alive| alive.every)
     }

@@ -16,8 +16,8 @@ pub const MAX_RETRIES: u32 = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobSpec {
-    /// The times at which the job runs. Without a schedule, the job runs when its supervisor starts. The `payload` of
-    /// the schedule must be empty, because a job gets no message.
+    /// The times at which the job runs. Without a schedule, the job runs when its supervisor starts. Mailboxes use the
+    /// same type to send scheduled messages, but a job gets no message, so the schedule's `payload` must be empty.
     pub schedule: Option<ScheduleSpec>,
     /// The time limit of a run. A run that lasts longer is stopped, and counts as failed.
     pub timeout: Option<Duration>,

@@ -24,8 +24,8 @@ pub struct MailboxSpec {
     /// How long a worker may go without progress on a started message before it is killed. It is also killed if it
     /// holds messages for this long and starts none. Default 30 s.
     pub handling_timeout: Duration,
-    /// The most messages that a worker holds at once, at least 1. It applies only to workers that report when they
-    /// start a message. Default 16.
+    /// The most messages that a worker holds at once, at least 1. Default 16. A worker that does not tell its node when
+    /// it starts each message gets only one at a time.
     pub prefetch: u32,
     /// The most messages in the mailbox, dead letters included. Default 100,000.
     pub max_messages: u32,
@@ -46,7 +46,8 @@ pub struct MailboxSpec {
 pub enum Attempts {
     /// This many attempts, at least 1.
     Limited(u32),
-    /// No limit. For `max_attempts`, this needs a `retry_delay`.
+    /// A message may be retried any number of times. If `max_attempts` has this value, the mailbox needs a
+    /// `retry_delay`.
     Unlimited,
 }
 

@@ -1,4 +1,5 @@
-//! The keys of templates and tasks. See `docs/on-demand.md`.
+//! The spec keys of one-off tasks, and of the templates from which dynamic children are spawned. See
+//! `docs/on-demand.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +17,8 @@ pub const MAX_EVERY_NODE: u32 = 2_000;
 pub const MAX_PARAMETERS: usize = 32;
 /// The most bytes in the names and values of a child's parameters. Every voter holds them in memory.
 pub const MAX_VALUE_BYTES: usize = 4 << 10;
-/// The shortest allowed `abandon_after`. A client cannot renew its task during a leader election, so with less time an
-/// election could end the task.
+/// The shortest allowed `abandon_after`, the time for which a one-off task survives without a renewal by its client. A
+/// client cannot renew during a leader election, so with less time an election could end the task.
 pub const MIN_ABANDON_AFTER: Duration = Duration::from_secs(5);
 
 /// The parameters of a template for dynamic children, each with its default. If a parameter has no default, each spawn
@@ -27,18 +28,19 @@ pub type Parameters = BTreeMap<String, Option<String>>;
 /// How a process starts on request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnDemand {
-    /// The process belongs to a [`Pool`] of dynamic children, which are spawned by name. The map holds the parameters
-    /// with their defaults. When a run is sent to its node, the map holds that child's own values instead.
+    /// The process is the template for a [`Pool`] of dynamic children, which clients spawn by name. In a tree's spec,
+    /// the map holds the template's parameters with their defaults. In the spec that a node gets for one spawned child,
+    /// the map holds that child's values.
     Template(Parameters),
     /// The process is a one-off task. It is the only child of a tree that exists as long as a client keeps renewing it.
     Task {
-        /// The tree is deleted after this time without a renewal.
+        /// The cluster deletes the task's tree if the client has not renewed the task for this long.
         abandon_after: Duration,
     },
 }
 
 impl ProcessSpec {
-    /// The parameters, if this is the process of a template.
+    /// The parameters that a spawn request can set, if this process is a template for dynamic children.
     pub fn parameters(&self) -> Option<&Parameters> {
         if let OnDemand::Template(parameters) = self.on_demand.as_deref()? { Some(parameters) } else { None }
     }

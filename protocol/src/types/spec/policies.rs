@@ -1,7 +1,8 @@
-//! The keys `update`, `after` and `when_spent`. Each covers the member that has it and everything below that member.
+//! The spec keys `update`, `after` and `when_spent`. Each covers the member that has it and everything below that
+//! member.
 //!
-//! Only voters need these keys, so they are stored outside the process spec. Older agents receive only process specs,
-//! and can therefore run children that use these keys.
+//! Only voters need these keys, so they are stored outside the process spec. An agent receives only process specs. So
+//! even an older agent that does not know these keys can run the children that use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,8 @@ pub const MAX_DEPENDENCIES: usize = 16;
 /// limited because the cluster visits all of them each time that the pool replaces a worker.
 pub const MAX_EXTRA: u32 = 100;
 
-/// The policies of a tree, by the path of the member that has the key.
+/// The spec keys `update`, `after`, `when_spent` and `mailbox.schedule` of a tree. Each map is indexed by the path of
+/// the member that sets the key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreePolicies {
     /// The cron schedules of each mailbox.
@@ -29,8 +31,8 @@ pub struct TreePolicies {
     /// ancestor.
     #[serde(default, with = "added::UpdateKey")]
     pub update: BTreeMap<Path, UpdatePolicy>,
-    /// The members that must be ready before a process starts. A process waits for its own entry and for those of all
-    /// its ancestors.
+    /// The start dependencies of each member. A process starts only after the members that are listed for it, and for
+    /// each of its ancestors, are ready.
     #[serde(default, with = "added::AfterKey")]
     pub after: BTreeMap<Path, BTreeSet<Path>>,
     /// What happens if a child exhausts the restart budget. A member uses its own entry, or else that of its nearest

@@ -52,9 +52,10 @@ impl Default for ScheduleSpec {
 }
 
 impl ScheduleSpec {
-    /// Returns the first key of this schedule that is too long or out of range, with the error text. It parses neither
-    /// the cron expression nor the time zone, because the replicated state machine calls it and must get the same
-    /// result on every node.
+    /// Returns the first key of this schedule that is too long or out of range, with the error text.
+    ///
+    /// It does not parse the cron expression or the time zone. The replicated state machine calls this and needs the
+    /// same result on every node, but parsers and time zone data can differ between nodes.
     pub(crate) fn mistake(&self) -> Option<(&'static str, String)> {
         let texts =
             [("cron", &self.cron, MAX_TEXT), ("zone", &self.zone, MAX_TEXT), ("payload", &self.payload, MAX_PAYLOAD)];

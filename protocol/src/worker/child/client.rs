@@ -129,8 +129,8 @@ impl NodeClient {
         }
     }
 
-    /// Works like [`Self::ask`], and reads the reply as JSON. A missing or empty reply counts as `null`. If the reply
-    /// does not fit the type, the error has the kind [`ErrorKind::Dead`].
+    /// Sends a message, waits for its reply, and parses the reply as JSON. A missing or empty reply counts as `null`.
+    /// If the reply is not a valid `R`, the error has the kind [`ErrorKind::Dead`].
     pub async fn ask_json<R: DeserializeOwned>(
         &self,
         to: &str,
@@ -151,8 +151,8 @@ impl NodeClient {
             return Err(ErrorKind::Refused.because(text));
         }
         let (response, answered) = oneshot::channel();
-        // A failed send needs no handling. If the connection has ended, the request is dropped with its response
-        // channel, so `answered` returns an error below.
+        // Queue the request for the socket. This fails only if the connection has ended. The request's response channel
+        // is then dropped, so awaiting `answered` below reports the error.
         _ = self.lines.send(WaitingLine { reference, bytes, response });
         match answered.await {
             Ok(Response::Error(error)) => Err(error),

@@ -27,10 +27,12 @@ pub enum Response {
 pub struct Accepted {
     /// The id of each message, in order.
     pub ids: Vec<String>,
-    /// The number of messages whose ids the mailbox already knew. They were not sent again.
+    /// The number of messages that were duplicates, because the mailbox already knew their ids. The mailbox did not
+    /// enqueue them again.
     pub duplicates: u64,
-    /// How many of the duplicate messages are in each state, such as waiting or done. All counts are zero if the node
-    /// batched this request with others and cannot tell whose duplicates are whose.
+    /// For the messages whose ids the mailbox already knew, how many of the originals are in each state, such as
+    /// waiting or done. All counts are zero if the node batched several requests and cannot split the counts among
+    /// them.
     pub known_as: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
     pub due: Option<u64>,
@@ -66,8 +68,8 @@ enum ResponseLine {
     },
 }
 
-/// The JSON form of [`Duplicates`]. It is a separate struct, because that type has serde attributes for the binary
-/// codec.
+/// The JSON form of [`Duplicates`], which counts duplicate messages by their state. That type cannot be used directly,
+/// because its serde attributes are meant for the binary codec.
 #[derive(Serialize, Deserialize)]
 struct KnownFields {
     scheduled: u64,

@@ -1,4 +1,4 @@
-//! The bounds of resource limits, users and variables from files.
+//! Validates the spec keys for resource limits, for the user of a process, and for variables that are read from files.
 
 use super::Check;
 use crate::types::ids::Path;

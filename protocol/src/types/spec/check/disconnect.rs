@@ -7,8 +7,8 @@ use crate::types::spec::{MIN_STOP_AFTER, OnDisconnect, ProcessSpec, Shutdown};
 impl Check {
     /// Refuses an `on_disconnect` that would let a worker outlive its node's lease.
     ///
-    /// This must stay the first check of a worker. The refusal, with the order of its mistakes, is stored in the
-    /// replicated state, so all releases must produce the same one.
+    /// This check must run before the other checks of a worker. A refusal lists its mistakes in the order of the
+    /// checks, and is stored in the replicated state. So nodes of all releases must use the same order.
     pub(super) fn worker_on_disconnect(&mut self, at: &Path, choice: OnDisconnect) {
         if choice.outlives_lease() {
             let what = format!(
@@ -20,7 +20,8 @@ impl Check {
 
     pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
         let choice = spec.on_disconnect;
-        // For a job, `check/jobs.rs` already refuses `continue` and `stop_after` with a more specific reason.
+        // Return early if the child stops with its lease. Also return for a job with `continue` or `stop_after`,
+        // because `check/jobs.rs` already refuses those with a more specific reason.
         if !choice.outlives_lease() || (spec.job.is_some() && choice != OnDisconnect::Keep) {
             return;
         }
