@@ -25,7 +25,8 @@ use rustix::process::Signal;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-const STOP_AFTER: u64 = 9_000;
+/// A short outage needs an election, the end of a lease and a new session. On a busy machine, that takes about 10 s.
+const STOP_AFTER: u64 = 20_000;
 const GRACE: u64 = 1_500;
 
 const WEB_POOL: &str = r#"

@@ -97,7 +97,11 @@ pub fn compare(golden: &mut Golden) {
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
         line(203, |of: pando_supervision::Event| of.is_routine, true),
         line(204, |of: Member| of.operator, Some(text().into())),
-        line(205, |of: pando_supervision::Event| of.facts, event_facts().into_iter().find(is_job_failure).map(Box::new)),
+        line(
+            205,
+            |of: pando_supervision::Event| of.facts,
+            event_facts().into_iter().find(is_job_failure).map(Box::new),
+        ),
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),
         line(202, |of: pando_protocol::view::EventRow| of.by, Some(text())),
         line(180, |of: ProcessSpec| of.files, [file].into()),
