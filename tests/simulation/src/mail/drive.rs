@@ -35,9 +35,6 @@ enum Trouble {
 }
 
 /// Runs a seed; what it reached.
-///
-/// # Errors
-/// What does not hold.
 pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
     match seed % 8 {
         5 if seed % 16 == 5 => return one_outage_counts_once(seed),

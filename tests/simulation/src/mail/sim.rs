@@ -95,9 +95,6 @@ pub fn at() -> Path {
 
 impl MailSim {
     /// Nodes that are up, and rules that know mailboxes.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn new(nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
         let machines = nodes.iter().map(|name| (name.parse().expect("a name"), Machine::new(name))).collect();
         let mut sim = Self {
@@ -123,9 +120,6 @@ impl MailSim {
     }
 
     /// Applies a command now and checks everything that must hold.
-    ///
-    /// # Errors
-    /// What does not hold, with the evidence.
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
         let stamp = Stamp { at: self.now, wall: WALL + u64::try_from(self.now.as_millis()).unwrap_or(0) };
         if next_deadline(&self.cluster).is_some_and(|due| due <= self.now) && command != Command::Tick {
@@ -154,9 +148,6 @@ impl MailSim {
     }
 
     /// A command that came before comes again: it changes nothing.
-    ///
-    /// # Errors
-    /// It does.
     pub fn again(&mut self, command: Command) -> Result<(), String> {
         let before = self.cluster.clone();
         let stamp = Stamp { at: self.cluster.head.now, wall: WALL };
@@ -168,9 +159,6 @@ impl MailSim {
     }
 
     /// A client's change.
-    ///
-    /// # Errors
-    /// What does not hold. What is refused is inside.
     pub fn change(&mut self, change: Change) -> Result<Result<Option<MailChanged>, Rejection>, String> {
         self.sequence += 1;
         let (client, sequence) = (ClientId(self.sequence.into()), 1); // As from the command line.
@@ -199,9 +187,6 @@ impl MailSim {
     }
 
     /// Applies what is wanted.
-    ///
-    /// # Errors
-    /// What does not hold, or that it is refused.
     pub fn apply_wanted(&mut self) -> Result<(), String> {
         let spec = self.spec();
         match self.change(Change::Apply(spec))? {
@@ -212,9 +197,6 @@ impl MailSim {
     }
 
     /// Sends messages of these kinds, named by `ids` where there is one; [`asker`] asks.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn send(&mut self, kinds: &[(Kind, Option<String>)], asks: bool) -> Result<Option<Sent>, String> {
         let message = |(kind, id): &(Kind, Option<String>)| NewMessage {
             id: id.as_ref().map(|id| id.as_str().into()),
@@ -235,9 +217,6 @@ impl MailSim {
     }
 
     /// A machine asks for a session, and proves that nothing of its older ones runs.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn join(&mut self, node: &NodeName) -> Result<(), String> {
         let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
         machine.die(&mut self.copies);
@@ -258,9 +237,6 @@ impl MailSim {
     }
 
     /// A machine dies. `told`: the cluster learns of it; else when it is back, by its proof.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn lose(&mut self, node: &NodeName, told: Option<EndProof>) -> Result<(), String> {
         let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
         let session = machine.runner.session;
@@ -271,9 +247,6 @@ impl MailSim {
     }
 
     /// A runner looks at what should run and at what its workers are handed, and goes on. `stop`: what is to stop does.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn poll(&mut self, node: &NodeName, stop: bool) -> Result<(), String> {
         let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
         let Some(session) = machine.runner.session else { return Ok(()) };
@@ -287,9 +260,6 @@ impl MailSim {
     }
 
     /// A machine's oldest word reaches the cluster. Whether there was one.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn deliver(&mut self, node: &NodeName) -> Result<bool, String> {
         let Some(machine) = self.machines.get_mut(node) else { return Ok(false) };
         let Some(session) = machine.runner.session else { return Ok(false) };
@@ -306,9 +276,6 @@ impl MailSim {
     }
 
     /// A worker on a machine goes a step on. Whether one could.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn work(&mut self, node: &NodeName, dice: &mut Dice) -> Result<bool, String> {
         let Some(machine) = self.machines.get_mut(node) else { return Ok(false) };
         let busy: Vec<_> =
@@ -346,18 +313,12 @@ impl MailSim {
     }
 
     /// Time passes.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn advance(&mut self, by: Duration) -> Result<(), String> {
         self.now += by;
         self.step(Command::Tick).map(|_| ())
     }
 
     /// A new leader applies the tail of the log to a snapshot: it comes to the same state.
-    ///
-    /// # Errors
-    /// It does not.
     pub fn replay(&self, from: usize) -> Result<(), String> {
         let mut cluster = Cluster::default();
         for (index, (stamp, command)) in self.log.iter().enumerate() {
@@ -374,9 +335,6 @@ impl MailSim {
     }
 
     /// The sessions that the cluster counts of a node and its machine does not act under end with their leases.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn end_leases(&mut self, node: &NodeName) -> Result<(), String> {
         let current = self.machines.get(node).and_then(|machine| machine.runner.session);
         let known: Vec<SessionId> =

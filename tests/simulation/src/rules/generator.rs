@@ -43,17 +43,11 @@ pub struct Generator {
 }
 
 /// Runs one sequence of at least `commands` commands, then heals. The cluster stays at the rules of the first release.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     run_upgraded(seed, commands, usize::MAX)
 }
 
 /// Like [`run`], but the cluster is raised to the newest rules once the log has `raised_after` commands.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     let mut result = Ok(());
@@ -110,9 +104,6 @@ impl Generator {
     }
 
     /// Does one thing.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn act(&mut self) -> Result<(), String> {
         if self.sim.log.is_empty() {
             return self.join_or_renew();

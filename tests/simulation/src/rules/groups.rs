@@ -8,9 +8,6 @@ use pando_supervision::{Applied, Command, Done, EventKind};
 use super::payers::Step;
 
 /// Checks what a step did to groups.
-///
-/// # Errors
-/// What does not hold.
 pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     one_for_all_takes_all(step, applied)?;
     what_is_mended_waits_for_no_delay(step, applied)?;

@@ -19,9 +19,6 @@ const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(300);
 
 /// Every machine comes back with every label; runners and children behave from here on. All have room for all, or `roomy_one` alone: then
 /// what stays together may have to move there as one.
-///
-/// # Errors
-/// What does not hold, or what is not whole in time.
 pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
     let first_rows = report::tree(&sim.cluster, None).into_iter().filter(|row| row.path.depth() == 1);
     if !first_rows.eq(report::roots(&sim.cluster)) {

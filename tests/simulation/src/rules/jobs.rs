@@ -21,9 +21,6 @@ use super::specs::ms;
 pub const PERIOD: u64 = 500;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster. Every second one has policies too.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     generator.sim.announces_versions = true;

@@ -14,9 +14,6 @@ use super::sim::Sim;
 use super::specs::path;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     run_with(seed, commands, |generator| {
         generator.rewrite = with_templates;

@@ -15,9 +15,6 @@ use super::sim::Sim;
 use super::specs::ms;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster. Every third one has policies too.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     generator.sim.announces_versions = true;

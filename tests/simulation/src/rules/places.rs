@@ -16,9 +16,6 @@ use pando_supervision::{Applied, Command, Done, Event, EventKind};
 use super::payers::Step;
 
 /// Checks what a step placed, moved and restarted.
-///
-/// # Errors
-/// What does not hold.
 pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     the_best_node_is_chosen(step)?;
     those_placed_in_one_go_are_spread(step)?;

@@ -16,9 +16,6 @@ use super::policies::{run_with, with_policies};
 use super::sim::Sim;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     run_with(seed, commands, |generator| {
         generator.rewrite = with_planned_work;

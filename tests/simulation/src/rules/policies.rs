@@ -17,9 +17,6 @@ use super::specs::{budget, ms};
 use super::trees::vary;
 
 /// Runs one sequence of at least `commands` commands. Then it heals the cluster and lets every update finish.
-///
-/// # Errors
-/// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     run_with(seed, commands, |generator| generator.rewrite = with_policies)
 }

@@ -62,9 +62,6 @@ pub struct Sim {
 
 impl Sim {
     /// Applies a command now and checks everything that must hold.
-    ///
-    /// # Errors
-    /// What does not hold, with the evidence.
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
         let stamp = Stamp { at: self.now, wall: self.wall() };
         self.log.push((stamp, command.clone()));
@@ -172,9 +169,6 @@ impl Sim {
     }
 
     /// A machine without processes gets a session.
-    ///
-    /// # Errors
-    /// What does not hold, or why it is refused.
     pub fn join(&mut self, node: &NodeName, proven_over: Vec<SessionId>) -> Result<(), String> {
         self.join_after(node, proven_over, false)
     }
@@ -200,9 +194,6 @@ impl Sim {
     }
 
     /// A machine dies, and the cluster learns of it.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn lose(&mut self, node: &NodeName, proof: EndProof) -> Result<(), String> {
         self.run_guards();
         let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
@@ -222,9 +213,6 @@ impl Sim {
     }
 
     /// An operator says of a node that its machine is gone. It is, where that is accepted.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn remove_dead(&mut self, node: &NodeName, write: Write) -> Result<Applied, String> {
         let sessions = |known: &std::sync::Arc<pando_supervision::cluster::Node>| {
             known.sessions.values().all(|session| session.silent)
@@ -244,9 +232,6 @@ impl Sim {
     }
 
     /// The guards of a node's older processes report that all is gone.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn bury_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
         let mine = self.ghosts.iter().filter(|ghost| ghost.name == *node);
         let sessions: BTreeSet<SessionId> =
@@ -260,9 +245,6 @@ impl Sim {
     }
 
     /// A machine is told to go.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn leave(&mut self, node: &NodeName) -> Result<(), String> {
         let Some(runner) = self.runners.get_mut(node).filter(|runner| !runner.leaving) else { return Ok(()) };
         runner.leaving = true;
@@ -278,9 +260,6 @@ impl Sim {
     }
 
     /// A machine that goes and runs nothing any more says so, and is off.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn finish_leaving(&mut self, node: &NodeName) -> Result<(), String> {
         self.act(node)?;
         let Some(runner) = self.runners.get_mut(node).filter(|runner| runner.leaving) else { return Ok(()) };
@@ -296,9 +275,6 @@ impl Sim {
     }
 
     /// A machine is started anew and proves that nothing of its old session runs.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn come_back_with_proof(&mut self, node: &NodeName, old: SessionId) -> Result<(), String> {
         if let Some(runner) = self.runners.get_mut(node) {
             runner.die(&mut self.copies);
@@ -307,9 +283,6 @@ impl Sim {
     }
 
     /// A machine was stopped while nobody heard it, and is started again.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn come_back_after_a_stop(&mut self, node: &NodeName, old: SessionId) -> Result<(), String> {
         if let Some(runner) = self.runners.get_mut(node) {
             runner.die(&mut self.copies);
@@ -318,9 +291,6 @@ impl Sim {
     }
 
     /// A machine's node process is started anew while what the old one started still runs.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn come_back_beside_a_ghost(&mut self, node: &NodeName) -> Result<(), String> {
         if let Some(runner) = self.runners.get_mut(node) {
             self.ghosts.push(runner.clone());
@@ -331,9 +301,6 @@ impl Sim {
 
     /// The leases of a machine's old sessions end, and their guards have killed what ran. So does the lease of a session that
     /// was granted to a request nobody waits for any more.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn end_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
         self.run_guards();
         let (mine, others): (Vec<Runner>, _) = self.ghosts.drain(..).partition(|ghost| ghost.name == *node);
@@ -351,9 +318,6 @@ impl Sim {
     }
 
     /// A runner looks at what should run and acts.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn act(&mut self, node: &NodeName) -> Result<(), String> {
         let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
         let Some(session) = runner.session else { return Ok(()) };
@@ -367,9 +331,6 @@ impl Sim {
     }
 
     /// A runner starts what is due.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn start_due(&mut self, node: &NodeName) -> Result<(), String> {
         let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
         for incarnation in runner.in_state(Local::Waiting) {
@@ -381,9 +342,6 @@ impl Sim {
     }
 
     /// A runner's oldest word reaches the cluster. Whether there was one.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn deliver_one(&mut self, node: &NodeName) -> Result<bool, String> {
         let Some(runner) = self.runners.get_mut(node) else { return Ok(false) };
         let Some(session) = runner.session else { return Ok(false) };
@@ -403,9 +361,6 @@ impl Sim {
     }
 
     /// Lets every runner act, start what is due, end what should end, and tell of it, until nothing more happens.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn settle(&mut self) -> Result<(), String> {
         let nodes: Vec<NodeName> = self.runners.keys().filter(|node| !self.silent.contains(*node)).cloned().collect();
         // Each round starts or stops at least one member, and no member needs that more than a few times.
@@ -445,9 +400,6 @@ impl Sim {
     }
 
     /// Lets time pass until then, with runners that behave; everything that is due on the way happens when it is due.
-    ///
-    /// # Errors
-    /// What does not hold.
     pub fn advance_to(&mut self, until: Duration) -> Result<(), String> {
         self.settle()?;
         while let Some(next) = self.next_time().filter(|next| *next <= until) {

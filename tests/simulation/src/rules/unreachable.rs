@@ -9,9 +9,6 @@ use pando_supervision::{Cluster, Command, EndProof};
 use super::payers::Step;
 
 /// What must hold of runs that outlive their lease.
-///
-/// # Errors
-/// What does not hold.
 pub fn check(step: Step<'_>) -> Result<(), String> {
     what_a_runner_names_goes_on_under_its_session(step)?;
     the_end_of_a_lease_ends_nothing_that_is_kept(step)?;
