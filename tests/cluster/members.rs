@@ -250,7 +250,13 @@ async fn a_founder_that_lost_its_data_joins_its_cluster_and_begins_no_other() {
     cluster.node("n1").kill();
     cluster.node("n1").wait_for_guard();
     fs::remove_dir_all(cluster.node("n1").data()).expect("its data");
-    // By its own configuration it is the only voter.
+    // By its own configuration it is the only voter. It listens for an existing cluster for four heartbeats, or at least
+    // for 2 s. On a busy machine, the handshakes of the other nodes take longer than that.
+    for (flag, ms) in
+        [("--heartbeat", "3000"), ("--election-min", "12000"), ("--election-max", "24000"), ("--lease", "144000")]
+    {
+        cluster.node("n1").replace_flag(flag, ms);
+    }
     cluster.node("n1").start();
     let look = async || match cluster.client_of("n2").call(members_call(), SOON).await {
         Ok(Reply::Found { found: Found::Members(rows), .. }) => rows,

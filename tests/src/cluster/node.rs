@@ -98,6 +98,12 @@ impl NodeProcess {
         self.logs = logs;
     }
 
+    /// Gives a flag of the form `--name=value` another value from the next start on.
+    pub fn replace_flag(&mut self, name: &str, value: &str) {
+        self.flags.retain(|known| known.split_once('=').is_none_or(|(known, _)| known != name));
+        self.flags.push(format!("{name}={value}"));
+    }
+
     /// Runs with this flag too from its next start on.
     pub fn set_flag(&mut self, flag: &str) {
         if !self.flags.iter().any(|known| known == flag) {
