@@ -164,6 +164,14 @@ fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_ra
 }
 
 #[test]
+fn the_check_for_forgotten_work_finds_the_pool_that_a_restore_left_empty() {
+    let mut cluster = restored_pool(7).sim.cluster;
+    cluster.head.rules = RULES; // This is the state that the newest rules would reach without their fix.
+    let why = follow_ups::nothing_is_forgotten(&cluster).unwrap_err();
+    assert!(why.contains("/t/exporter/n1 was spawned"), "{why}");
+}
+
+#[test]
 fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
     let mut world = busy();
     tree_steps(&with_pool_on_every_node(7), "t").iter().for_each(|step| take(&mut world, 7, step).unwrap());
