@@ -96,9 +96,10 @@ async fn sigterm_to_all_processes_of_a_node_stops_its_children_without_a_crash()
             node.terminate();
         }
         all.iter().for_each(|pid| send(*pid, Signal::TERM));
-        pass(Duration::from_millis(20)).await;
-        // If the node has had its signal, this one must not count as a second request.
-        node.terminate();
+        if !node_first {
+            pass(Duration::from_millis(20)).await;
+            node.terminate();
+        }
         assert!(node.ended(SOON).success(), "{}", node.log_tail(20));
         node.start();
         cluster.all_up().await;

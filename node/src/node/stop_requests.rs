@@ -59,3 +59,22 @@ async fn closed(stdin: &mut Option<Stdin>) {
     while !matches!(input.read(&mut ignored).await, Ok(0) | Err(_)) {}
     *stdin = None;
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn signals_in_quick_succession_are_one_request_and_a_later_one_is_another() {
+        let pauses = [(Duration::ZERO, "first"), (Duration::from_millis(20), "repeated"), (SAME_REQUEST, "later")];
+        let signals = futures_util::stream::iter(pauses).then(|(pause, name)| async move {
+            sleep(pause).await;
+            name
+        });
+        let mut requests = StopRequests::listen(signals.boxed(), false, Upgrade::default());
+        assert_eq!(requests.next().await, "first");
+        assert_eq!(timeout(SAME_REQUEST * 2, requests.next()).await, Ok("later"));
+    }
+}
