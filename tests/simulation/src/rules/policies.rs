@@ -64,7 +64,8 @@ pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
             sim.step(Command::Write(write))?;
         }
         let has_dependencies = sim.cluster.kept_specs().any(|spec| !spec.policies.after.is_empty());
-        let waits_for_one = |text: &str| text.contains("its dependency") || text.contains("has not succeeded yet");
+        let waits = ["its dependency", "the dependency", "has not succeeded yet"];
+        let waits_for_one = |text: &str| waits.iter().any(|wait| text.contains(wait));
         match heal(sim, None) {
             // Before the first healing, a spec can be refused because no node is up.
             Err(broken) if has_dependencies && waits_for_one(&broken) && broken.starts_with("after healing") => {}
