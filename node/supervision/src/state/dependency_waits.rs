@@ -16,6 +16,9 @@ pub struct DependencyWaits {
     lines: OrdMap<Path, OrdSet<(Duration, Path)>>,
     /// Derived from `by_dependency`.
     timers: OrdSet<(Duration, Path)>,
+    /// For each child that tests dependencies: their paths. Derived from `by_dependency`.
+    #[serde(skip)]
+    trial_starts: OrdMap<Path, OrdSet<Path>>,
 }
 
 /// The state that lets the children that wait for one dependency start gradually. One child starts first, and the
@@ -69,22 +72,51 @@ impl DependencyWaits {
         &self.timers
     }
 
+    /// The dependencies for which `child` is the trial start.
+    pub(crate) fn tested_by<'a>(&'a self, child: &'a Path) -> impl Iterator<Item = &'a Path> {
+        self.trial_starts.get(child).into_iter().flatten()
+    }
+
     /// Replaces or removes the wait for a dependency, and returns the former one.
     pub(crate) fn set_wait(&mut self, at: &Path, wait: Option<DependencyWait>) -> Option<DependencyWait> {
         let former = self.by_dependency.remove(at);
         if let Some(wake) = former.as_ref().and_then(|wait| wait.wake) {
             self.timers.remove(&(wake, at.clone()));
         }
+        if let Some((child, ..)) = former.as_ref().and_then(|wait| wait.trial_start.as_ref()) {
+            self.forget_trial_start(child, at);
+        }
         if let Some(wait) = wait {
+            if let Some((child, ..)) = &wait.trial_start {
+                self.trial_starts.entry(child.clone()).or_default().insert(at.clone());
+            }
             self.timers.extend(wait.wake.map(|wake| (wake, at.clone())));
             self.by_dependency.insert(at.clone(), wait);
         }
         former
     }
 
+    /// Ends the trial start of the dependency `at`, if that is `child`. Returns whether it was.
+    pub(crate) fn end_trial_start(&mut self, at: &Path, child: &Path) -> bool {
+        let Some(wait) = self.by_dependency.get_mut(at) else { return false };
+        let has_ended = wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some();
+        if has_ended {
+            self.forget_trial_start(child, at);
+        }
+        has_ended
+    }
+
+    fn forget_trial_start(&mut self, child: &Path, at: &Path) {
+        let Some(tested) = self.trial_starts.get_mut(child) else { return };
+        tested.remove(at);
+        if tested.is_empty() {
+            self.trial_starts.remove(child);
+        }
+    }
+
     /// Mutable access to the state shared by the children that wait for the dependency `at`. If there is none, this
-    /// creates one that begins `now`. Do not change its `wake` time through the result, because the sorted set `timers`
-    /// would keep the old time.
+    /// creates one that begins `now`. Do not change its `wake` or `trial_start` through the result, because the
+    /// derived indexes would keep the old values.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
         self.by_dependency
             .entry(at.clone())

@@ -48,16 +48,9 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         let cluster = &dispatcher.change.cluster;
         let related = upwards(path).chain(cluster.dependencies(path));
         dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
-    }
-    // When a dependency becomes ready, one waiting child starts first to test it. If that child has changed, check the
-    // dependency too. The loop above finds only the child's current dependencies, and the tested one may no longer be
-    // among them, for example after a new spec.
-    let cluster = &dispatcher.change.cluster;
-    if cluster.follows(RULES_8) {
-        for (at, wait) in cluster.dependency_waits.by_dependency() {
-            if wait.trial_start.as_ref().is_some_and(|(trial_start, ..)| changed.contains(trial_start)) {
-                dispatcher.to_advance.insert(at.clone());
-            }
+        // A child may test a dependency that it no longer names, for example after a new spec.
+        if cluster.follows(RULES_8) {
+            dispatcher.to_advance.extend(cluster.dependency_waits.tested_by(path).cloned());
         }
     }
     while let Some(at) = dispatcher.to_advance.pop_first() {
@@ -112,9 +105,10 @@ impl Dispatcher<'_, '_> {
         let after_delay = dependencies.first().filter(|_| not_before > now).cloned();
         let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
         let dependency_waits = self.change.cluster.records().dependency_waits;
+        let was_trial_start = dependency_waits.end_trial_start(&at, child);
         let wait = dependency_waits.open(&at, now);
         wait.is_proven &= !has_crashed;
-        if wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some() {
+        if was_trial_start {
             // This child was started first to test the dependency, and now waits again. Delay the whole queue by its
             // backoff, up to `TRIAL_START_RUNS`, so that the next child does not repeat the test at once.
             wait.opens = not_before.min(now + TRIAL_START_RUNS);
