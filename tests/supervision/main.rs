@@ -12,6 +12,7 @@ mod dependencies;
 mod determinism;
 mod endings;
 mod event_log;
+mod follow_ups;
 mod groups;
 mod growth;
 mod intensity;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path};
 
 pub use crate::placement::choice::{can_return, can_return_alone, choose, is_reserved};
 use crate::report::waiting::{WaitReasons, waiting};
@@ -46,4 +46,13 @@ pub fn after_reviewing_everything(cluster: &Cluster) -> Cluster {
     change.review_everything();
     change.work_off_agenda();
     reviewed
+}
+
+/// Returns a copy of the state after a rule that only ends the drain of a node, and adds no follow-up work itself.
+pub fn after_bare_undrain(cluster: &Cluster, node: &NodeName) -> Cluster {
+    let mut changed = cluster.clone();
+    let mut change = Transition::new(&mut changed, 0);
+    change.node(node).drained = false;
+    change.work_off_agenda();
+    changed
 }

@@ -1,0 +1,60 @@
+//! Follow-up work that version 7 forgets, and that the newest rules do.
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Change;
+use pando_simulation::follow_ups::nothing_is_forgotten;
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
+use pando_supervision::check::after_bare_undrain;
+use pando_supervision::{Command, EndProof, RULES};
+
+fn n1() -> NodeName {
+    "n1".parse().unwrap()
+}
+
+fn with_rules(version: u32) -> World {
+    let mut world = World::unraised();
+    world.command(Command::RaiseRules(version));
+    world.sim.announces_versions = true;
+    world.join("n1", 100, &[]);
+    world
+}
+
+#[test]
+fn a_rule_that_only_changes_a_node_gets_the_waiting_children_placed() {
+    for version in [7, RULES] {
+        let mut world = with_rules(version);
+        world.change(Change::Drain(n1())).unwrap();
+        world.apply(&written("name = 't'", &[("web", "")]));
+        assert_eq!(world.run("/t/web"), None);
+        let changed = after_bare_undrain(&world.sim.cluster, &n1());
+        assert_eq!(changed.run(&path("/t/web")).is_some(), version == RULES, "version {version}");
+    }
+}
+
+#[test]
+fn the_children_that_wait_for_a_job_follow_the_first_of_them_after_a_second() {
+    for (version, ready) in [(7, 1), (RULES, 3)] {
+        let mut world = with_rules(version);
+        world.apply(&written("name = 't'", &[("migrate", "job = true"), ("web", "count = 3\nafter = 'migrate'")]));
+        world.crash("/t/migrate", 0);
+        world.advance(ms(2_000));
+        assert_eq!(world.row("/t/web").alive, ready, "version {version}");
+    }
+}
+
+#[test]
+fn an_update_notices_that_its_new_process_is_unreachable() {
+    for version in [7, RULES] {
+        let mut world = with_rules(version);
+        for release in ["a", "b"] {
+            let keys = format!("env.V = '{release}'\nupdate = {{}}\non_disconnect = 'keep'");
+            world.apply(&written("name = 't'", &[("web", &keys)]));
+        }
+        world.advance(ms(2_000));
+        world.sim.lose(&n1(), EndProof::Lease).unwrap();
+        world.sim.cluster.head.rules = RULES; // The check skips older versions.
+        let checked = nothing_is_forgotten(&world.sim.cluster);
+        assert_eq!(checked.is_ok(), version == RULES, "version {version}: {checked:?}");
+    }
+}
