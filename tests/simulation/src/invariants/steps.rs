@@ -507,7 +507,8 @@ fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> R
         let ProcessPhase::Assigned(run) = &process.phase else { continue };
         let Some(old) = before.run(path).filter(|old| old.incarnation == run.incarnation) else { continue };
         let begins = old.stopping.is_none() && run.stopping == Some(StopReason::Drain);
-        if begins && !has_room_to_start(after, path, None) && member.restart != Restart::Temporary {
+        let never_starts_again = member.restart == Restart::Temporary || (process.is_spare && member.removed);
+        if begins && !has_room_to_start(after, path, None) && !never_starts_again {
             return Err(format!("{path} is asked to leave {} and has no place to go", run.node));
         }
         let was_decided = before.process(path).is_some_and(|process| process.reservation.is_some());
