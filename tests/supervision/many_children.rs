@@ -7,7 +7,8 @@ use pando_simulation::rules::specs::{process, tree};
 use pando_simulation::rules::world::World;
 use pando_supervision::cluster::Cluster;
 use pando_supervision::probes::visits;
-use pando_supervision::{Command, EndProof, Stamp, apply};
+use pando_supervision::state::deferred::TeardownKind;
+use pando_supervision::{Command, EndProof, RULES, Stamp, apply, next_deadline};
 
 /// A tree of so many under one supervisor.
 struct Many {
@@ -98,4 +99,22 @@ fn four_times_as_many_that_are_placed_in_one_go_cost_about_four_times_as_much() 
 #[test]
 fn four_times_as_many_that_wait_without_room_cost_about_four_times_as_much() {
     four_times_as_many_cost_four_times_as_much("without room", costs_of_waiting);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn the_loss_of_a_large_node_is_stored_in_a_form_that_the_version_in_use_can_read() {
+    let kinds = [(7, TeardownKind::Lost("killed (obituary)".into())), (RULES, TeardownKind::Obituary("killed".into()))];
+    for (version, kind) in kinds {
+        let mut world = World::unraised();
+        world.command(Command::RaiseRules(version));
+        world.join("n1", 2_100, &[]);
+        write(&mut world, 1, PLAIN.tree(2_100));
+        let cluster = &mut world.sim.cluster;
+        while let Some(at) = next_deadline(cluster) {
+            apply(cluster, Stamp { at, wall: 1 }, Command::Tick);
+        }
+        lose(cluster, name("n1"));
+        assert_eq!(cluster.teardowns[0].kind, kind);
+    }
 }

@@ -65,6 +65,8 @@ pub fn parts() -> Vec<Part> {
         TeardownKind::Lost("killed".into()),
         TeardownKind::Stopped,
         TeardownKind::NeverBegan,
+        TeardownKind::LostWithLease,
+        TeardownKind::Obituary("killed".into()),
     ] {
         let after = (kind != TeardownKind::ShuttingDown).then(|| web.clone());
         parts.push(Part::SessionTeardown(SessionTeardown {

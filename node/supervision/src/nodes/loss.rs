@@ -14,7 +14,7 @@ use crate::nodes::cut_off::cut_off_copy;
 use crate::placement::start_rate_limit::{further_start_delays, start_delays};
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
-use crate::state::deferred::{SessionTeardown, TeardownKind};
+use crate::state::deferred::{LEASE_EXPIRED, SessionTeardown, TeardownKind};
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::queries::is_temporary;
 use crate::state::run_end::{MAX_WHY, RunEnd};
@@ -22,14 +22,13 @@ use crate::state::steps::children_per_step;
 use crate::state::text::{clipped, first_few};
 use crate::state::transition::Transition;
 
-pub(super) const LEASE_EXPIRED: &str = "silent beyond its lease";
-const OBITUARY: &str = "(obituary)";
-
 impl Transition<'_> {
     /// Ends a session, because the leader knows that its lease has expired or that its guard has killed its children.
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
-            EndProof::Obituary(how) => self.end_session(node, id, &format!("{} {OBITUARY}", clipped(&how, MAX_WHY))),
+            EndProof::Obituary(how) => {
+                self.end_session_as(node, id, TeardownKind::Obituary(clipped(&how, MAX_WHY).to_owned()))
+            }
             EndProof::Lease => self.lease_expired(node, id, Duration::ZERO),
             EndProof::Silence(time) => self.lease_expired(node, id, time),
         }
@@ -38,11 +37,16 @@ impl Transition<'_> {
 
     /// Ends a session under which no process runs any more. Its children start elsewhere.
     pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
+        self.end_session_as(name, id, TeardownKind::Lost(how.to_owned()));
+    }
+
+    fn end_session_as(&mut self, name: &NodeName, id: SessionId, kind: TeardownKind) {
         let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
         // A session is marked `silent` if its lease has expired earlier. The loss of the node was counted then, so it
         // must not be counted again below.
         let was_silent = ended.silent;
         if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
+            let how = kind.reason_for_loss().unwrap_or_default();
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
             self.node(name).losses += u64::from(!was_silent);
             self.event(EventKind::NodeLost, None, Some(name), text);
@@ -52,7 +56,7 @@ impl Transition<'_> {
         if self.close_session(name, id) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
-        self.begin_teardown(name, id, TeardownKind::Lost(how.to_owned()));
+        self.begin_teardown(name, id, kind);
         if !is_ending(&self.cluster, id) {
             self.node(name).sessions.remove(&id);
         }
@@ -66,7 +70,7 @@ impl Transition<'_> {
         // outlive the lease, because a node starts runs that survive a disconnect only after its first report is
         // applied.
         if session.observed == 0 {
-            return self.end_session(name, id, LEASE_EXPIRED);
+            return self.end_session_as(name, id, TeardownKind::LostWithLease);
         }
         let runs = if session.assigned.len() > children_per_step(&self.cluster) {
             what_ran(&session.assigned)
@@ -74,7 +78,7 @@ impl Transition<'_> {
             let (kept, lost): (Vec<_>, Vec<_>) =
                 session.assigned.iter().partition(|path| outlives_lease(&self.cluster, path));
             if kept.is_empty() {
-                return self.end_session(name, id, LEASE_EXPIRED);
+                return self.end_session_as(name, id, TeardownKind::LostWithLease);
             }
             format!("{} · kept there: {}", what_ran(lost), what_ran(kept))
         };
@@ -119,19 +123,19 @@ impl Transition<'_> {
     /// Ends or stops the next batch of runs of a session that is over or shutting down.
     pub fn continue_teardown(&mut self, teardown: SessionTeardown) {
         let SessionTeardown { node: name, session: id, kind, after } = &teardown;
-        let how = match kind {
-            TeardownKind::ShuttingDown => return self.continue_shutdown(&teardown),
-            TeardownKind::LeaseExpired => Some(LEASE_EXPIRED),
-            TeardownKind::Lost(how) => Some(how.as_str()),
-            TeardownKind::Stopped | TeardownKind::NeverBegan => None,
-        };
+        if *kind == TeardownKind::ShuttingDown {
+            return self.continue_shutdown(&teardown);
+        }
+        let reason = kind.reason_for_loss();
+        let how = reason.as_deref();
         let runs = self.next_runs(&teardown);
         // Note which children may have caused the loss of the node. Do that only for the first batch of runs, because
         // later batches no longer see all runs of the session.
-        let mut evidence = match how.filter(|_| after.is_none()) {
-            Some(how) => self.weigh_loss(name, *id, &runs, how == LEASE_EXPIRED || how.ends_with(OBITUARY)),
-            None => BTreeMap::new(),
-        };
+        let mut evidence = BTreeMap::new();
+        if how.is_some() && after.is_none() {
+            let is_witnessed = kind.is_by_lease() || matches!(kind, TeardownKind::Obituary(_));
+            evidence = self.weigh_loss(name, *id, &runs, is_witnessed);
+        }
         let has_expired = *kind == TeardownKind::LeaseExpired;
         if (has_expired || is_ending(&self.cluster, *id))
             && let Some(session) = self.session(name, *id)
@@ -161,7 +165,7 @@ impl Transition<'_> {
                 (_, None) => RunEnd::NeverStarted,
             };
             if let Some(run) = self.cluster.run(path).cloned() {
-                let copy = cut_off_copy(&run, how == Some(LEASE_EXPIRED));
+                let copy = cut_off_copy(&run, kind.is_by_lease());
                 self.run_over(path, run, over);
                 self.remember_copy(path, copy);
             }

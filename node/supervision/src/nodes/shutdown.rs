@@ -15,7 +15,7 @@ use crate::state::subtree::within;
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::stopping::stops_side_by_side;
-use crate::versions::{RULES_3, RULES_7};
+use crate::versions::{RULES_3, RULES_7, RULES_8};
 
 impl Transition<'_> {
     /// Handles a node's announcement that it shuts down.
@@ -79,10 +79,11 @@ impl Transition<'_> {
         let mut left = session.assigned.range((teardown.after.clone().map_or(Unbounded, Excluded), Unbounded));
         let runs: OrdSet<Path> = left.by_ref().take(children_per_step(&self.cluster)).cloned().collect();
         if left.next().is_some() {
-            self.cluster
-                .records()
-                .teardowns
-                .push(SessionTeardown { after: runs.get_max().cloned(), ..teardown.clone() });
+            let mut rest = SessionTeardown { after: runs.get_max().cloned(), ..teardown.clone() };
+            if !self.cluster.follows(RULES_8) {
+                rest.kind = rest.kind.in_older_form();
+            }
+            self.cluster.records().teardowns.push(rest);
         }
         self.count_work(runs.len() * CHILD);
         runs

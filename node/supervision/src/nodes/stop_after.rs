@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::nodes::loss::LEASE_EXPIRED;
 use crate::placement::start_rate_limit::further_start_delays;
 use crate::state::cluster::{Cluster, Run};
+use crate::state::deferred::LEASE_EXPIRED;
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
 

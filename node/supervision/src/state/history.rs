@@ -12,7 +12,8 @@ use crate::versions::RULES_4;
 /// The maximum number of entries in a member's history. Beyond it, the oldest is dropped.
 pub const HISTORY_KEPT: usize = 100;
 /// The prefix of a cause's message if the run exceeded its memory limit. The history checks for it, so that it does not
-/// merge such a kill with an ordinary SIGKILL.
+/// merge such a kill with an ordinary SIGKILL. The text is part of the stored format, because the released type `Cause`
+/// cannot gain a field.
 pub(crate) const OVER_MEMORY: &str = "out of memory";
 
 impl Transition<'_> {
