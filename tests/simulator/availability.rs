@@ -27,9 +27,9 @@ const PROGRESS_MS: u64 = 7_000;
 pub struct Availability {
     /// The machine that leads, or that led last.
     pub leader: usize,
-    term: u64,
+    pub term: u64,
     /// How many votes there are, as the last leader saw it.
-    votes: usize,
+    pub votes: usize,
     is_leader_hit: bool,
     /// Whether a fault has begun or ended since the last check.
     has_changed: bool,
@@ -50,6 +50,16 @@ impl Availability {
     /// Lets a machine's children be interrupted from now on for the length of the window.
     pub fn excuse(&mut self, machine: usize, now: u64) {
         self.unserved[machine] = VecDeque::from(vec![now; BEARABLE_MS]);
+    }
+
+    /// Whether a machine was served in the millisecond `now`, which was checked last.
+    pub fn is_served(&self, machine: usize, now: u64) -> bool {
+        self.unserved[machine].back() != Some(&now)
+    }
+
+    /// Whether the faults of the window may have cost a machine its lease.
+    pub fn may_have_lost_lease(&self, machine: usize) -> bool {
+        self.unserved[machine].len() >= BEARABLE_MS
     }
 
     /// Lets the start of the cluster excuse nothing.

@@ -9,12 +9,12 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use pando_node_guard::messages::{EndedHow, RunEnding, StartOrder};
-use pando_protocol::ids::SessionId;
+use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::Signal;
 use serde_json::{Value, json};
 
 use crate::books::{Books, Crash};
-use crate::clients::MAILBOX;
+use crate::clients::{MAILBOX, WEB};
 use crate::keys::ECHO;
 use crate::surroundings::trace;
 
@@ -24,9 +24,11 @@ const STOP_MS: u64 = 30;
 /// A running program.
 pub struct Child {
     pub path: String,
+    pub incarnation: Incarnation,
     program: String,
     session: SessionId,
     began: u64,
+    ready_at: u64,
     /// When and how it will end, and whether that is by our SIGKILL.
     end: Option<(u64, EndedHow, bool)>,
     worker: Option<Worker>,
@@ -48,11 +50,29 @@ impl Child {
         let path = order.environment.iter().find_map(|variable| variable.strip_prefix(b"PANDO_PATH="));
         let path = String::from_utf8_lossy(path.expect("every child gets its path")).into_owned();
         let program = order.command[0].clone();
-        // The program `crasher` runs for as many milliseconds as its argument says.
-        let runs_for = order.command.get(1).map(|word| word.parse::<u64>().expect("a number"));
-        let end = runs_for.map(|runs_for| (now + runs_for, EndedHow::Code(1), false));
-        let worker = order.confinement.worker_socket.as_deref().and_then(Worker::connect);
-        Self { path, program, session: order.session, began: now, end, worker, _output: output }
+        // The argument is in milliseconds. After that time, `crasher` crashes and `web` becomes ready.
+        let after = order.command.get(1).map_or(0, |word| word.parse::<u64>().expect("a number"));
+        Self {
+            path,
+            incarnation: order.run.incarnation,
+            session: order.session,
+            began: now,
+            ready_at: if program == WEB { now + after } else { now },
+            end: (program == "crasher").then_some((now + after, EndedHow::Code(1), false)),
+            program,
+            worker: order.confinement.worker_socket.as_deref().and_then(Worker::connect),
+            _output: output,
+        }
+    }
+
+    /// Whether it has `on_disconnect = "continue"`, and so may run twice.
+    pub fn continues(&self) -> bool {
+        self.program == WEB
+    }
+
+    /// Whether it is ready, and goes on.
+    pub fn serves(&self, now: u64) -> bool {
+        self.is_steady() && now >= self.ready_at
     }
 
     /// Whether nobody has told it to end, and it does not plan to.

@@ -1,5 +1,6 @@
 //! The clients of a run: they apply the specs, send messages and act as the operator, all with the shipped client.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,6 +14,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::spec_file::{self, Format};
+use quinn::Endpoint;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -20,6 +22,7 @@ use crate::books::Books;
 use crate::machine::identity_folder;
 use crate::network::{address, udp};
 use crate::process::Process;
+use crate::schedule::Setup;
 use crate::surroundings::trace;
 
 /// The budget of the program `crasher`.
@@ -30,6 +33,9 @@ pub const MAX_ATTEMPTS: u32 = 2;
 pub const MAX_NODE_LOSSES: u32 = 2;
 /// The children that must run at the end: three servers and two workers.
 pub const STEADY_CHILDREN: usize = 5;
+/// The program and the size of the pool with `on_disconnect = "continue"`, which only varied runs have.
+pub const WEB: &str = "web";
+pub const WEB_WORKERS: usize = 2;
 pub const SERVERS: &str = "/site/server";
 pub const MAILBOX: &str = "/mail/worker";
 
@@ -60,8 +66,24 @@ fn specs(seconds: u64) -> [String; 3] {
     ]
 }
 
+fn web_spec(start_ms: u64) -> String {
+    format!(
+        r#"name = "{WEB}"
+        [[children]]
+        id = "{WEB}"
+        command = ["{WEB}", "{start_ms}"]
+        count = {WEB_WORKERS}
+        place.spread = "host"
+        max_node_losses = "unlimited"
+        on_disconnect = "continue"
+        ready = {{ exec = ["check"], within = "10m" }}"#
+    )
+}
+
 pub struct Clients {
     process: Process,
+    identity: Identity,
+    socket: Endpoint,
     client: Arc<Client>,
     tasks: Vec<JoinHandle<()>>,
     /// The version of the servers that was deployed last.
@@ -75,18 +97,18 @@ impl Clients {
     pub fn start(nodes: usize, folder: &Path) -> Self {
         let identity = Identity::load(&identity_folder(folder, "admin")).expect("the admin's identity");
         let process = Process::new();
+        let admin = identity.clone();
         let connect = process.spawn(async move {
-            let endpoint = quic::bind_dialler(&identity, &Tuning::client()).expect("a UDP socket").endpoint;
-            endpoint.rebind_abstract(udp::open(nodes)).expect("a played socket");
-            let endpoints = (0..nodes).map(|node| address(node).to_string()).collect();
-            Client::new(identity, endpoints).expect("endpoints").with_socket(endpoint)
+            let socket = quic::bind_dialler(&admin, &Tuning::client()).expect("a UDP socket").endpoint;
+            socket.rebind_abstract(udp::open(nodes)).expect("a played socket");
+            (client_of(0..nodes, admin, socket.clone()), socket)
         });
-        let client = Arc::new(process.result(connect).expect("a client"));
-        Self { process, client, tasks: Vec::new(), version: None, acknowledged: channel() }
+        let (client, socket) = process.result(connect).expect("a client");
+        Self { process, identity, socket, client, tasks: Vec::new(), version: None, acknowledged: channel() }
     }
 
-    pub fn apply_specs(&mut self, seconds: u64) {
-        for text in specs(seconds) {
+    pub fn apply_specs(&mut self, setup: &Setup, seconds: u64) {
+        for text in specs(seconds).into_iter().chain(setup.is_varied.then(|| web_spec(setup.web_start_ms))) {
             let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
             self.act(|client| insist(client, Change::Apply(spec)));
         }
@@ -122,6 +144,24 @@ impl Clients {
                 _ = acknowledged.send(name);
             }
         });
+    }
+
+    /// Sends one message with a new client that knows only this node. Returns the name of the message.
+    pub fn send_through(&mut self, node: usize, books: &mut Books) -> String {
+        books.offered += 1;
+        let name = format!("quick-{}", books.offered);
+        let message = NewMessage::of(name.clone().into_bytes());
+        let change = Change::send(MAILBOX.parse().expect("a path"), vec![message], None);
+        let identity = self.identity.clone();
+        let socket = self.socket.clone();
+        let acknowledged = self.acknowledged.0.clone();
+        let sent = name.clone();
+        self.act(async move |_| {
+            if client_of(node..node + 1, identity, socket).change(change, CALL_LIMIT).await.is_ok() {
+                _ = acknowledged.send(sent);
+            }
+        });
+        name
     }
 
     /// Gives the servers the key `update`, and a new version if one is named. The pool then restarts if none is.
@@ -171,6 +211,11 @@ impl Clients {
             }
         });
     }
+}
+
+fn client_of(nodes: Range<usize>, identity: Identity, socket: Endpoint) -> Arc<Client> {
+    let endpoints = nodes.map(|node| address(node).to_string()).collect();
+    Arc::new(Client::new(identity, endpoints).expect("endpoints").with_socket(socket))
 }
 
 fn name(node: usize) -> NodeName {

@@ -5,7 +5,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use pando_node_guard::messages::{Configuration, FromGuard, FromReaper, MESSAGE_LIMIT, RunId, ToGuard, ToReaper};
+use pando_node_guard::messages::{
+    Configuration, EndedHow, FromGuard, FromReaper, MESSAGE_LIMIT, RunEnding, RunId, ToGuard, ToReaper,
+};
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_guard::{BootTime, GuardAction, GuardInput, GuardRules};
 use pando_protocol::ids::SessionId;
@@ -141,6 +143,10 @@ impl Guard {
         let mut started = Vec::new();
         for action in self.rules.step(clock, input) {
             match action {
+                GuardAction::Fork(order) if order.run.probe > 0 => {
+                    self.run_readiness_check(order.run);
+                    started.push(order.run);
+                }
                 GuardAction::Fork(order) => {
                     let child = Child::start(&order, std::mem::take(&mut self.output), now());
                     trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
@@ -166,9 +172,18 @@ impl Guard {
         }
     }
 
+    /// Plays a command that checks whether a child is ready. It ends in the next millisecond.
+    fn run_readiness_check(&mut self, check: RunId) {
+        self.output.clear();
+        let is_ready = self.children.get(&RunId { probe: 0, ..check }).is_some_and(|child| child.serves(now()));
+        let ending = RunEnding::without_details(EndedHow::Code((!is_ready).into()), false);
+        self.unread.push(GuardInput::Reaper(check, FromReaper::Ended(ending)));
+    }
+
     fn order(&mut self, run: RunId, order: &ToReaper, books: &mut Books) {
         let Some(child) = self.children.get_mut(&run) else { return };
-        if child.is_steady() && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
+        // `serving` checks the children that may run twice.
+        if child.is_steady() && !child.continues() && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
             books.interrupted.push((self.machine, child.path.clone()));
         }
         match order {

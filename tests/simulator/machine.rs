@@ -9,6 +9,7 @@ use pando_node::config::{Arguments, Config};
 use pando_node::node::StartedNode;
 use pando_node_consensus::control::Control;
 use pando_node_runner::children::Machine as _;
+use pando_protocol::ids::NodeName;
 use tokio::task::JoinHandle;
 
 use crate::books::Books;
@@ -41,6 +42,7 @@ pub struct Condition {
 
 pub struct Machine {
     index: usize,
+    name: NodeName,
     pub hardware: Hardware,
     pub condition: Condition,
     config: Config,
@@ -90,6 +92,7 @@ impl Machine {
         let rules = setup.first_rules;
         Self {
             index,
+            name: name.parse().expect("a name"),
             hardware: setup.machines[index],
             condition: Condition::default(),
             config: Config { rules, log_bytes: setup.log_bytes, joins: index >= setup.voters, ..config },
@@ -103,6 +106,10 @@ impl Machine {
             last_slept: None,
             woke_without_guard: false,
         }
+    }
+
+    pub fn name(&self) -> &NodeName {
+        &self.name
     }
 
     /// The control plane of its node, once that has started.

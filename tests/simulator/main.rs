@@ -21,9 +21,11 @@ mod obituaries;
 mod planned;
 mod process;
 mod random;
+mod requests;
 mod safety;
 mod schedule;
 mod search;
+mod serving;
 mod sightings;
 mod surroundings;
 mod world;
@@ -38,7 +40,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::prelude::*;
 
-use crate::schedule::{Fault, FaultKind};
+use crate::schedule::{Fault, FaultKind, Setup};
 use crate::surroundings::shared;
 
 /// Runs simulated clusters through schedules of faults, and checks Pando's promises.
@@ -50,6 +52,9 @@ struct Arguments {
     /// For how many simulated seconds faults happen.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
+    /// Also draws up to ten agents, a pool with slow starts that outlives leases, and long faults.
+    #[arg(long)]
+    varied: bool,
     /// Uses these faults instead of those that the seed draws.
     #[arg(long, num_args = 0.., value_name = "FAULT")]
     faults: Option<Vec<Fault>>,
@@ -94,7 +99,14 @@ fn main() -> ExitCode {
             search::print_outcome(0, 0, Some(&("nothing panics", panic.to_string())));
             std::process::exit(0);
         }));
-        world::run(arguments.seeds.start, arguments.seconds, &arguments.faults.unwrap_or_default(), &folder);
+        let seed = arguments.seeds.start;
+        world::run(
+            seed,
+            Setup::of(seed, arguments.varied),
+            arguments.seconds,
+            &arguments.faults.unwrap_or_default(),
+            &folder,
+        );
         let violation = shared().violation.take();
         search::print_outcome(surroundings::now(), surroundings::digest(), violation.as_ref());
     });

@@ -8,18 +8,25 @@ use crate::random::Random;
 /// The latest end of a written fault, in milliseconds.
 const LATEST_END_MS: u64 = 600_000;
 
+/// The longest fsync of a disk without a fault.
+pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
+
 /// The rules of the last two releases.
 const RELEASED_RULES: [u32; 2] = [7, 6];
 
-/// The shape of a cluster. The voters come first. The last machine is an agent that may be made a voter.
+/// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]
 pub struct Setup {
+    /// Whether the seed also draws agents, long faults and a pool with `on_disconnect = "continue"`.
+    pub is_varied: bool,
     pub voters: usize,
     pub machines: Vec<Hardware>,
     /// The rules that the nodes know at first. Each gets the newest rules with its next start.
     pub first_rules: u32,
     /// A small log makes voters take and send snapshots.
     pub log_bytes: u64,
+    /// How long a worker of the pool with `"continue"` takes to become ready.
+    pub web_start_ms: u64,
 }
 
 /// How one machine differs from the others, within what the manual assumes.
@@ -35,20 +42,33 @@ pub struct Hardware {
 }
 
 impl Setup {
-    pub fn of(seed: u64) -> Self {
+    pub fn of(seed: u64, is_varied: bool) -> Self {
         let mut random = Random::new(seed, 2);
         let voters = random.pick(&[3, 3, 3, 5]);
-        let machines = (0..=voters).map(|_| Hardware {
-            drift: random.within(0..1_001) as i64 - 500,
-            guard_late_ms: random.pick(&[0, 0, 20, 95]),
-            kill_ms: random.pick(&[1, 5, 35]),
-            sync_ms: random.pick(&[1, 2, 8]),
-        });
-        let machines = machines.collect();
+        let machines = (0..=voters).map(|_| Hardware::draw(&mut random)).collect();
         let begins_older = random.percent(20);
         let log_bytes = random.pick(&[2 << 10, 64 << 20]);
         let first_rules = if begins_older { random.pick(&RELEASED_RULES) } else { pando_supervision::RULES };
-        Self { voters, machines, first_rules, log_bytes }
+        let mut setup = Self { is_varied, voters, machines, first_rules, log_bytes, web_start_ms: 0 };
+        if is_varied {
+            let further_agents = random.pick(&[0, 0, 0, 1, 1, 2, 4, 9]);
+            setup.machines.extend((0..further_agents).map(|_| Hardware::draw(&mut random)));
+            setup.web_start_ms = random.pick(&[0, 500, 4_000, 4_000]);
+            // Released rules break the promises that only such runs check.
+            setup.first_rules = pando_supervision::RULES;
+        }
+        setup
+    }
+}
+
+impl Hardware {
+    fn draw(random: &mut Random) -> Self {
+        Self {
+            drift: random.within(0..1_001) as i64 - 500,
+            guard_late_ms: random.pick(&[0, 0, 20, 95]),
+            kill_ms: random.pick(&[1, 5, 35]),
+            sync_ms: random.pick(&[1, 2, SLOWEST_HEALTHY_SYNC_MS]),
+        }
     }
 }
 
@@ -101,9 +121,11 @@ pub enum FaultKind {
     Restart,
     /// An operator moves the servers off the machine, as before its upgrade.
     Move,
+    /// The machine reaches nobody for `value` milliseconds, then everybody for as long, and so on.
+    Flap,
 }
 
-const KINDS: [(FaultKind, &str); 23] = [
+const KINDS: [(FaultKind, &str); 24] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -127,6 +149,7 @@ const KINDS: [(FaultKind, &str); 23] = [
     (FaultKind::Update, "update"),
     (FaultKind::Restart, "restart"),
     (FaultKind::Move, "move"),
+    (FaultKind::Flap, "flap"),
 ];
 
 /// The machines that a fault hits.
@@ -149,15 +172,20 @@ pub struct Fault {
 }
 
 /// Draws the faults of a seed. All of them end within `seconds`. If `only` is empty, the seed chooses the kinds.
-pub fn draw(seed: u64, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
+pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
     use FaultKind::*;
-    let (mut random, machines, end) = (Random::new(seed, 3), Setup::of(seed).machines.len() as u64, seconds * 1_000);
+    let mut random = Random::new(seed, 3);
+    let machines = setup.machines.len() as u64;
+    let end = seconds * 1_000;
     // Each seed uses only some kinds, so that rare combinations come up often.
-    let mut kinds: Vec<FaultKind> = KINDS.iter().map(|(kind, _)| *kind).filter(|_| random.percent(30)).collect();
+    let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || *kind != Flap);
+    let mut kinds: Vec<FaultKind> = known.filter(|_| random.percent(30)).collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
     let mut faults: Vec<Fault> = Vec::new();
-    for _ in 0..random.within(2..3 + seconds / 2) {
+    // The promises about requests hold only after some quiet seconds, so varied runs have fewer and longer faults.
+    let seconds_per_fault = if setup.is_varied { 6 } else { 2 };
+    for _ in 0..random.within(2..3 + seconds / seconds_per_fault) {
         let kind = random.pick(kinds);
         // A second change of the members could rightly leave the cluster without a majority for good.
         if matches!(kind, Wipe | Promote) && faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote)) {
@@ -168,6 +196,7 @@ pub fn draw(seed: u64, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
         // A fault may end before an election, before the lease, around the end of the lease, or long after it.
         let (shortest, longest) = random.pick(&[(1, 300), (300, 1_700), (1_700, 3_000), (3_000, 6_000)]);
         let lasts = if is_lasting { end } else { random.within(shortest..longest).min(end - at) };
+        let lasts = if setup.is_varied && random.percent(30) { end - at } else { lasts };
         let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze);
         let target = match random.within(0..10) {
             _ if may_hit_all && is_lasting => Target::All,
@@ -183,6 +212,7 @@ pub fn draw(seed: u64, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
             ClockJump => random.pick(&[2, 7_200]),
             Large => random.pick(&[200, 1_000]),
             Update => random.pick(&[1, 2]),
+            Flap => random.pick(&[400, 2_500, 6_500]),
             _ => 0,
         };
         faults.push(Fault { at, lasts, kind, target, value });
@@ -252,7 +282,7 @@ impl FaultKind {
             Self::Cut | Self::OneWay | Self::Loss => 100,
             Self::Large => 1_000,
             Self::Update => 3,
-            Self::Thin | Self::SlowDisk | Self::ClockJump => 1_000_000,
+            Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap => 1_000_000,
             _ => 0,
         }
     }

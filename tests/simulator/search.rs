@@ -46,9 +46,9 @@ struct Totals {
 pub fn run(arguments: &Arguments) -> ExitCode {
     crate::c_library::end_with_closed_output();
     let needed = arguments.faults.iter().flatten().map(Fault::needed_machines).max();
-    let is_too_small = |seed: &u64| Some(Setup::of(*seed).machines.len()) < needed;
+    let is_too_small = |seed: &u64| Some(Setup::of(*seed, arguments.varied).machines.len()) < needed;
     if let Some(seed) = arguments.seeds.clone().take(CHECKED_SEEDS).find(is_too_small) {
-        let nodes = Setup::of(seed).machines.len();
+        let nodes = Setup::of(seed, arguments.varied).machines.len();
         eprintln!("error: a fault names a node that seed {seed} does not have; use n1 to n{nodes}, or another seed");
         return ExitCode::from(2);
     }
@@ -94,29 +94,31 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     let seconds = arguments.seconds;
-    let mut faults = arguments.faults.clone().unwrap_or_else(|| schedule::draw(seed, seconds, &arguments.kinds));
-    let outcome = run_once(seed, seconds, &faults, arguments.trace);
+    let draw = || schedule::draw(seed, &Setup::of(seed, arguments.varied), seconds, &arguments.kinds);
+    let mut faults = arguments.faults.clone().unwrap_or_else(draw);
+    let outcome = run_once(arguments, seed, &faults, arguments.trace);
     let Some((promise, mut details)) = outcome.violation.clone() else { return outcome };
     // Dropping one fault can make an earlier one needless, so the search repeats until no fault can go.
     let mut kept = if arguments.no_shrink { faults.len() } else { 0 };
     while kept < faults.len() {
         let (last, rest) = faults.split_last().expect("a fault");
         let (last, rest) = (*last, rest.to_vec());
-        match run_once(seed, seconds, &rest, false).violation.filter(|(broken, _)| *broken == promise) {
+        match run_once(arguments, seed, &rest, false).violation.filter(|(broken, _)| *broken == promise) {
             Some((_, shorter)) => (faults, details, kept) = (rest, shorter, 0),
             None => (faults, kept) = ([vec![last], rest].concat(), kept + 1),
         }
     }
     faults.sort_by_key(|fault| fault.at);
     let faults: String = faults.iter().map(|fault| format!(" {fault}")).collect();
+    let varied = if arguments.varied { " --varied" } else { "" };
     println!(
         "seed {seed} breaks \"{promise}\": {details}\n  \
-         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds} --trace --faults{faults}"
+         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds}{varied} --trace --faults{faults}"
     );
     outcome
 }
 
-fn run_once(seed: u64, seconds: u64, faults: &[Fault], prints_trace: bool) -> Outcome {
+fn run_once(arguments: &Arguments, seed: u64, faults: &[Fault], prints_trace: bool) -> Outcome {
     // The played disks are folders in memory.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary folder");
     // Faults of the same millisecond begin in an order that does not depend on the list.
@@ -125,8 +127,9 @@ fn run_once(seed: u64, seconds: u64, faults: &[Fault], prints_trace: bool) -> Ou
     let output = Command::new("sh")
         .args(["-c", &format!(r#"ulimit -t {PROCESSOR_LIMIT} && exec "$@""#), "sh"])
         .arg(std::env::current_exe().expect("the path of this program"))
-        .args(["--seeds", &seed.to_string(), "--seconds", &seconds.to_string(), "--run-in"])
+        .args(["--seeds", &seed.to_string(), "--seconds", &arguments.seconds.to_string(), "--run-in"])
         .arg(folder.path())
+        .args(arguments.varied.then_some("--varied"))
         .args(prints_trace.then_some("--trace"))
         .arg("--faults")
         .args(faults)

@@ -9,12 +9,14 @@ use pando_protocol::client::identity::Role;
 
 use crate::availability::Availability;
 use crate::books::Books;
-use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN};
+use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN, WEB_WORKERS};
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
 use crate::random::Random;
+use crate::requests::Requests;
 use crate::safety::Safety;
 use crate::schedule::{Fault, FaultKind, Setup, Target};
+use crate::serving::Serving;
 use crate::surroundings::{Played, PlayedDisk, now, shared, trace, violate};
 use crate::{c_library, mail, planned};
 
@@ -35,28 +37,36 @@ enum Phase {
 }
 
 struct World {
+    setup: Setup,
     machines: Vec<Machine>,
     clients: Clients,
     books: Books,
     safety: Safety,
     availability: Availability,
+    requests: Requests,
+    serving: Serving,
     /// The faults in effect: the end, the fault and the machine of each.
     active: Vec<(u64, Fault, usize)>,
 }
 
 /// Runs one schedule in an empty folder. A process can do this only once. The result is in [`shared`].
-pub fn run(seed: u64, seconds: u64, faults: &[Fault], folder: &Path) {
-    let mut world = World::new(seed, folder);
+pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Path) {
+    let mut world = World::new(seed, setup, folder);
     world.run_until_well(Phase::Joining);
-    world.clients.apply_specs(seconds);
+    world.clients.apply_specs(&world.setup, seconds);
     world.run_until_well(Phase::Starting);
     world.availability.forget_the_past();
     let (began, mut random) = (now(), Random::new(seed, 5));
     let end = faults.iter().map(|fault| fault.at + fault.lasts).fold(seconds * 1_000, u64::max);
     for time in (0..=end).take_while(|_| shared().violation.is_none()) {
         faults.iter().filter(|fault| fault.at == time).for_each(|fault| world.begin(*fault));
-        if world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0 {
+        let has_ended = world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0;
+        let flaps = |fault: &Fault| fault.kind == FaultKind::Flap && (time - fault.at).is_multiple_of(fault.value);
+        if has_ended || world.active.iter().any(|(_, fault, _)| flaps(fault)) {
             world.apply_conditions();
+        }
+        if world.setup.is_varied {
+            world.requests.send(&mut world.clients, &mut world.books);
         }
         if time % SEND_EVERY_MS == 0 {
             let kind = match random.within(0..50) {
@@ -75,12 +85,11 @@ pub fn run(seed: u64, seconds: u64, faults: &[Fault], folder: &Path) {
 }
 
 impl World {
-    fn new(seed: u64, folder: &Path) -> Self {
+    fn new(seed: u64, setup: Setup, folder: &Path) -> Self {
         c_library::seed(seed);
         c_library::set_wall_clock(FIRST_WALL_MS);
         pando_node_host::simulated::install(&Played);
         shared().random = Random::new(seed, 4);
-        let setup = Setup::of(seed);
         let nodes = setup.machines.len();
         trace(format!("{setup:?}"));
         let authority = Authority::create_or_load(&folder.join("ca"), "simulated").expect("a CA");
@@ -95,7 +104,10 @@ impl World {
             books: Books::default(),
             safety: Safety::default(),
             availability: Availability::new(nodes),
+            requests: Requests::new(nodes),
+            serving: Serving::default(),
             active: Vec::new(),
+            setup,
         };
         world.apply_conditions();
         world
@@ -121,10 +133,15 @@ impl World {
         }
         self.books.interrupted.retain(|(_, path)| !planned::is_stopped_for_it(cluster, path));
         self.availability.check(&self.machines, applied, is_sending, &mut self.books);
+        if self.setup.is_varied {
+            self.requests.check(&self.machines, &self.availability, cluster, &self.books);
+            self.serving.check(&self.machines, &self.availability, cluster);
+        }
     }
 
     fn run_until_well(&mut self, phase: Phase) {
-        let deadline = now() + RECOVERY_MS;
+        // The workers of a pool may have to start one after the other.
+        let deadline = now() + RECOVERY_MS + self.setup.web_start_ms * WEB_WORKERS as u64;
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
                 trace("all is well");
@@ -145,7 +162,8 @@ impl World {
         let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
         let children =
             self.machines.iter().flat_map(|machine| &machine.guard).flat_map(|guard| guard.children.values());
-        let (steady, ending): (Vec<_>, Vec<_>) = children.partition(|child| child.is_steady());
+        let (steady, ending): (Vec<_>, Vec<_>) = children.partition(|child| child.serves(now()));
+        let wanted = STEADY_CHILDREN + if self.setup.is_varied { WEB_WORKERS } else { 0 };
         let up = cluster.nodes.values().filter(|node| node.current.is_some()).count();
         let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
         let is_current = |machine: &&Machine| {
@@ -160,9 +178,9 @@ impl World {
             () if up < self.machines.len() || !self.machines.iter().all(Machine::is_active) => {
                 format!("{up} nodes are up")
             }
-            () if voters < self.machines.len() - 1 => format!("{voters} voters have caught up"),
+            () if voters < self.setup.voters => format!("{voters} voters have caught up"),
             () if phase == Phase::Joining => return None,
-            () if steady.len() != STEADY_CHILDREN => format!("{} of {STEADY_CHILDREN} children run", steady.len()),
+            () if steady.len() != wanted => format!("{} of {wanted} children run", steady.len()),
             () if planned::is_under_way(cluster) => "planned work has not finished".into(),
             () if !self.clients.is_idle() => "a client still waits".into(),
             () if waiting > 0 => format!("{waiting} messages are not handled"),
@@ -215,13 +233,14 @@ impl World {
     /// Derives the state of machines, disks and links from the faults in effect.
     fn apply_conditions(&mut self) {
         self.availability.note_change();
+        self.requests.note_change();
         let (mut shared, nodes) = (shared(), self.machines.len());
         let healthy = |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false };
         shared.disks = self.machines.iter().map(healthy).collect();
         shared.network.ports = vec![NetworkPort::default(); nodes + 1];
         shared.network.cuts.clear();
         self.machines.iter_mut().for_each(|machine| machine.condition = Condition::default());
-        for (_, Fault { kind, value, .. }, index) in self.active.iter().copied() {
+        for (end, Fault { kind, value, lasts, .. }, index) in self.active.iter().copied() {
             let (condition, other) = (&mut self.machines[index].condition, (value as usize).saturating_sub(1));
             match kind {
                 FaultKind::Kill | FaultKind::Shutdown => condition.is_kept_down = true,
@@ -232,6 +251,10 @@ impl World {
                 FaultKind::PauseGuard => condition.is_guard_paused = true,
                 FaultKind::Suspend => (condition.is_suspended, shared.network.ports[index].is_down) = (true, true),
                 FaultKind::Isolate => shared.network.ports[index].is_down = true,
+                FaultKind::Flap => {
+                    let is_off = ((shared.now + lasts - end) / value).is_multiple_of(2);
+                    shared.network.ports[index].is_down |= is_off;
+                }
                 FaultKind::Cut => shared.network.cuts.extend([(index, other), (other, index)]),
                 FaultKind::OneWay => shared.network.cuts.extend([(index, other)]),
                 FaultKind::Loss => shared.network.ports[index].loss_percent = value,
