@@ -94,9 +94,7 @@ impl Api {
         let begun = Instant::now();
         let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
         let (mut refused, mut best, mut was_lost, mut is_unknown) = (None, None, false, false);
-        let mut voters = Vec::from_iter(self.directory.voters());
-        voters.sort_by_cached_key(|(name, _)| self.troubles.detours.via(name).is_some());
-        for (name, address) in voters.iter().filter(|(name, _)| *name != self.own) {
+        for (name, address) in &self.voters_to_ask() {
             match self.relay_to(call, name, address).await {
                 RelayOutcome::Answered(relayed) => {
                     return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed }));
@@ -129,6 +127,16 @@ impl Api {
             (None, Some(refusal)) => Err(refusal),
             (None, None) => Ok(VoterSearch::NoAnswer(self.no_answer(is_unknown, waited))),
         }
+    }
+
+    /// The other voters with their addresses. The leader that answers the beats comes first, so that a broken voter
+    /// delays no call. If the leader is reached only through another voter, that one comes first.
+    fn voters_to_ask(&self) -> Vec<(NodeName, String)> {
+        let detours = &self.troubles.detours;
+        let first = detours.last_answer().map(|answer| detours.via(&answer.leader).unwrap_or(answer.leader));
+        let mut voters = Vec::from_iter(self.directory.voters().into_iter().filter(|(name, _)| *name != self.own));
+        voters.sort_by_cached_key(|(name, _)| (detours.via(name).is_some(), Some(name) != first.as_ref()));
+        voters
     }
 
     async fn relay_to(&self, call: &Call, name: &NodeName, address: &str) -> RelayOutcome {

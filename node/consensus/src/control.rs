@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_host::builds::Builds;
+use pando_node_host::transport::detour::Detours;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{MemberChange, Write};
@@ -356,6 +357,8 @@ pub struct Leadership {
     /// The time since which no leader is known, or `None` if a leader is known. If this node led and has lost its
     /// majority, it is the time at which a majority last answered.
     pub without_since: Option<Instant>,
+    /// The time at which `leader` last changed.
+    pub changed_at: Instant,
 }
 
 /// The name and the address of the leader.
@@ -383,7 +386,15 @@ impl Control {
         let (questions, asked) = mpsc::channel(QUESTIONS_WAITING);
         let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
         let without_since = Some(Instant::now());
-        let unknown = Leadership { leader: None, term: 0, leads: false, epoch: 0, votes: true, without_since };
+        let unknown = Leadership {
+            leader: None,
+            term: 0,
+            leads: false,
+            epoch: 0,
+            votes: true,
+            without_since,
+            changed_at: Instant::now(),
+        };
         let ends = ControlEnds {
             proposals: proposed,
             mail: mailed,
@@ -554,6 +565,14 @@ impl Control {
         let (reply, moved) = oneshot::channel();
         _ = self.questions.send(RaftQuestion::Transfer { to, reply }).await;
         moved.await.unwrap_or_else(|_| Err("the node is stopping".into()))
+    }
+
+    /// Whether a voter that this node's Raft does not know as the leader has since answered a beat. That happens if the
+    /// disk of this node hangs across an election. Its state is then out of date.
+    pub fn has_missed_election(&self, detours: &Detours) -> bool {
+        let Some(answer) = detours.last_answer().filter(|answer| answer.leader != self.own) else { return false };
+        let known = self.leadership.borrow();
+        answer.at > known.changed_at && known.leader.as_ref().is_none_or(|leader| leader.name != answer.leader)
     }
 
     /// Waits until a leader is known, at most `limit`.

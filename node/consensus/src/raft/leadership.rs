@@ -163,7 +163,9 @@ fn read(
         (None, Some(since)) => Some(since),
         (None, None) => Some(Instant::now()),
     };
-    Leadership { leader, term: server_metrics.vote.leader_id.term, leads, epoch, votes: before.votes, without_since }
+    let changed_at = if leader == before.leader { before.changed_at } else { Instant::now() };
+    let term = server_metrics.vote.leader_id.term;
+    Leadership { leader, term, leads, epoch, votes: before.votes, without_since, changed_at }
 }
 
 /// The term in which this node leads, or `None` if it cannot write entries yet. Openraft's metrics name a leader as

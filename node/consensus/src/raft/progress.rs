@@ -23,7 +23,9 @@ pub async fn watch(raft: Raft, control: Control, troubles: Troubles) {
     let mut progress = Progress::default();
     loop {
         let leads = server_metrics.borrow_and_update().state.is_leader();
-        let (stalled, behind) = if leads { progress.check(&raft, &control) } else { Default::default() };
+        // If its disk hangs, a deposed leader still believes that it leads. What it sees then is no longer true.
+        let is_current = leads && !control.has_missed_election(&troubles.detours);
+        let (stalled, behind) = if is_current { progress.check(&raft, &control) } else { Default::default() };
         troubles.set(TroubleKind::LogStalled, stalled.map(|message| (control.own.clone(), message)));
         troubles.set(TroubleKind::VoterBehind, behind);
         if leads {

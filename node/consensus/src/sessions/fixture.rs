@@ -57,7 +57,15 @@ impl FakeControlPlane {
         let quorum_check = QuorumCheck::new(|| false);
         let (control, ends) = Control::new(own, published, Default::default(), Default::default(), quorum_check);
         let ControlEnds { proposals: mut waiting, mail: mut mailed, proofs: mut asked, leadership: led, .. } = ends;
-        led.send_replace(Leadership { leader: None, term: 1, leads: true, epoch: 1, votes: true, without_since: None });
+        led.send_replace(Leadership {
+            leader: None,
+            term: 1,
+            leads: true,
+            epoch: 1,
+            votes: true,
+            without_since: None,
+            changed_at: Instant::now(),
+        });
         let (_, obituaries) = mpsc::channel(1);
         let (lease_task, handle) = LeaseTask::new(control.clone(), LEASE, obituaries, CancellationToken::new());
         drop(tokio::spawn(lease_task.run()));

@@ -110,9 +110,23 @@ async fn copy(mut reader: FrameReader, mut writer: FrameWriter) -> Result<(), Fr
     Ok(())
 }
 
-/// The voters that this node's session reaches through another voter. Clones share them.
+/// The voters that this node's session reaches through another voter, and the voter that answers its beats. Clones
+/// share them.
 #[derive(Debug, Clone, Default)]
-pub struct Detours(Arc<Mutex<BTreeMap<NodeName, Detour>>>);
+pub struct Detours {
+    by_voter: Arc<Mutex<BTreeMap<NodeName, Detour>>>,
+    last_answer: Arc<Mutex<Option<BeatAnswer>>>,
+}
+
+/// An answer to a beat. Only a leader with a majority gives one.
+#[derive(Debug, Clone)]
+pub struct BeatAnswer {
+    /// The voter that has answered.
+    pub leader: NodeName,
+    /// When the answer arrived.
+    pub at: Instant,
+    valid_for: Duration,
+}
 
 #[derive(Debug)]
 struct Detour {
@@ -132,11 +146,19 @@ impl Detours {
         DetourInUse(self, voter)
     }
 
-    /// Records that `voter` has answered a beat. If it did so over a detour, it counts as the leader for `valid_for`.
+    /// Records that `voter` has answered a beat. It counts as the leader for `valid_for`.
     pub fn note_answer(&self, voter: &NodeName, valid_for: Duration) {
+        let answer = BeatAnswer { leader: voter.clone(), at: Instant::now(), valid_for };
+        *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
         if let Some(detour) = self.detours().get_mut(voter) {
             detour.leads_until = Instant::now() + valid_for;
         }
+    }
+
+    /// The last answer to a beat that came from another node, unless it is too old to say who leads.
+    pub fn last_answer(&self) -> Option<BeatAnswer> {
+        let answer = self.last_answer.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        answer.filter(|answer| answer.at.elapsed() < answer.valid_for)
     }
 
     /// The voter through which `voter` is reached.
@@ -157,7 +179,7 @@ impl Detours {
     }
 
     fn detours(&self) -> MutexGuard<'_, BTreeMap<NodeName, Detour>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_voter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
