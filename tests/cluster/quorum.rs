@@ -73,6 +73,8 @@ async fn without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_no_o
         "{table}"
     );
     assert!(words.contains(&format!("no leader; view of {survivor}, ")), "{words}");
+    assert!(gone.iter().all(|name| table.contains(&format!("warning: the voter {name} at "))), "{table}");
+    assert!(!table.contains("healthy") && !table.contains(" up"), "{table}");
     let file = cluster.folder().join("more.toml");
     std::fs::write(&file, sleepers("name = 'more'", &["x"])).expect("a file");
     let submit = ["apply", &file.display().to_string(), "--endpoints", cluster.address(&survivor)];

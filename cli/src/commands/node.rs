@@ -64,9 +64,24 @@ impl NodeCommand {
 /// The columns of a list of nodes.
 pub const HEADINGS: [&str; 10] =
     ["NODE", "ROLE", "STATE", "CHILDREN", "SLOTS", "LOST", "LABELS", "SESSION", "PID", "ADDRESS"];
+const STATE_COLUMN: usize = 2;
 
 /// The nodes as a table.
 pub fn render(rows: &[NodeRow], colour: bool) -> String {
+    render_with(rows, cells, colour)
+}
+
+/// The same table for a cluster without a leader, in which nobody knows which nodes are up.
+pub fn render_without_states(rows: &[NodeRow], colour: bool) -> String {
+    let without_state = |row: &NodeRow| {
+        let mut cells = cells(row);
+        cells[STATE_COLUMN] = Cell::styled("unknown", Style::Yellow);
+        cells
+    };
+    render_with(rows, without_state, colour)
+}
+
+fn render_with(rows: &[NodeRow], cells: fn(&NodeRow) -> [Cell; 10], colour: bool) -> String {
     if rows.is_empty() {
         return "no node has joined yet\n".into();
     }

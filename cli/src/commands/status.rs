@@ -26,7 +26,9 @@ impl StatusCommand {
         let freshness = self.reading.freshness();
         let glance = with(target, async |connection| {
             connection.connect().await?;
-            let (cluster, nodes, trees, troubles) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness), connection.troubles())?;
+            let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
+            // The node may notice only during these reads that it has no leader, so the troubles come last.
+            let troubles = connection.troubles().await?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
             let troubles = troubles.into_iter().chain(connection.own_trouble(&view.answered_by)).collect();
             let cluster = ClusterJson::from(cluster.value).with_troubles(troubles);
@@ -56,28 +58,33 @@ fn render(glance: &StatusJson, colour: bool) -> String {
         true => String::new(),
         false => format!("; view of {}, {} old", view.answered_by, human::millis(view.age_ms)),
     };
-    let head = format!(
-        "cluster {}: {leader}, {up} of {} up, {}{age}\n",
-        cluster.cluster,
-        human::count(nodes.len() as u64, "node"),
-        human::count(trees.len() as u64, "tree")
-    );
+    // Without a leader, nobody records that a node or a child has died.
+    let is_known = view.confirmed || view.leader.is_some();
+    let all_nodes = human::count(nodes.len() as u64, "node");
+    let nodes_up = if is_known { format!("{up} of {all_nodes} up") } else { all_nodes };
+    let all_trees = human::count(trees.len() as u64, "tree");
+    let head = format!("cluster {}: {leader}, {nodes_up}, {all_trees}{age}\n", cluster.cluster);
     let warning = |Trouble { message, advice, .. }: &Trouble| {
         format!("{} {}\n  {}\n", Style::Red.paint("warning:", colour), one_line(message), one_line(advice))
     };
     let warnings: String = cluster.troubles.iter().map(warning).collect();
-    format!("{head}{warnings}\n{}\n{}", trees_table(trees, colour), commands::node::render(nodes, colour))
+    let render_nodes = if is_known { commands::node::render } else { commands::node::render_without_states };
+    format!("{head}{warnings}\n{}\n{}", trees_table(trees, is_known, colour), render_nodes(nodes, colour))
 }
 
-fn trees_table(trees: &[TreeRow], colour: bool) -> String {
+fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
     if trees.is_empty() {
         return "no trees yet: `pando apply FILE` starts one\n".into();
     }
     let mut table = Table::new(["TREE", "VERDICT", "STATE", "READY", "RESTARTS", "WAITING"]);
     for row in trees {
+        let verdict = match is_known {
+            true => Cell::styled(verdict_name(row.verdict), Style::of(row.verdict)),
+            false => Cell::styled("unknown", Style::Yellow),
+        };
         table.row([
             row.path.as_str().into(),
-            Cell::styled(verdict_name(row.verdict), Style::of(row.verdict)),
+            verdict,
             state_name(row.state).into(),
             format!("{} of {}", row.alive, row.configured).into(),
             if row.restart_rate == 0 { "".into() } else { format!("{} in the last minute", row.restart_rate).into() },
@@ -125,10 +132,13 @@ TREE     VERDICT  STATE    READY   RESTARTS
 no node has joined yet
 ";
         assert_eq!(render(&glance, false), expected);
-        let stale = render(&StatusJson { view: view(false, 12_000), ..glance }, false);
+        let mut stale = StatusJson { view: view(false, 12_000), ..glance };
+        assert!(render(&stale, false).contains("/shop    unknown  running"));
+        stale.view.leader = stale.cluster.leader.clone();
+        let text = render(&stale, false);
         assert!(
-            stale.starts_with("cluster grove: leader n2, 0 of 0 nodes up, 2 trees; view of n1, 12 s old\n"),
-            "{stale}"
+            text.starts_with("cluster grove: leader n2, 0 of 0 nodes up, 2 trees; view of n1, 12 s old\n"),
+            "{text}"
         );
     }
 

@@ -46,6 +46,7 @@ mod replies;
 pub mod reports;
 mod serve;
 mod signal;
+mod silent_voters;
 mod task_streams;
 mod token_troubles;
 mod transfer;

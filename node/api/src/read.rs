@@ -83,7 +83,10 @@ impl Api {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
             Query::Troubles => {
                 let tokens = super::token_troubles::find(&cluster, &self.own, pando_protocol::human::now());
-                Found::Troubles([self.troubles.all(), super::mail_troubles::find(&cluster, &self.own), tokens].concat())
+                let mail = super::mail_troubles::find(&cluster, &self.own);
+                let has_leader = self.view(control, false).leader.is_some();
+                let silent = if has_leader { Vec::new() } else { Box::pin(self.silent_voters()).await };
+                Found::Troubles([silent, self.troubles.all(), mail, tokens].concat())
             }
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
