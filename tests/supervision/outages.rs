@@ -123,6 +123,48 @@ fn the_same_process_goes_on_if_its_replacement_was_sent_to_a_node_that_is_cut_of
     }
 }
 
+/// Cuts n1 off, and lets the replacement on n2 start without becoming ready.
+fn with_slow_replacement(rules: u32) -> World {
+    let mut world = world(CONTINUE, &["n2", "n3"]);
+    world.sim.cluster.head.rules = rules;
+    world.sim.runners.values_mut().for_each(|runner| runner.is_slow = true);
+    cut_off(&mut world, "n1");
+    let n2 = node("n2");
+    world.sim.act(&n2).unwrap();
+    world.sim.start_due(&n2).unwrap();
+    while world.sim.deliver_one(&n2).unwrap() {}
+    assert_eq!((run_of(&world), world.row("/t/a").state), (("n2".into(), 2), State::Started));
+    world
+}
+
+/// Lets n1 report its copy before any replacement can become ready.
+fn report_copy(world: &mut World) {
+    world.rejoin("n1");
+    while world.sim.deliver_one(&node("n1")).unwrap() {}
+    world.advance(ms(1_000));
+}
+
+#[test]
+fn the_copy_goes_on_if_its_replacement_has_started_but_is_not_ready() {
+    for (rules, on_n1, on_n2) in [(7, vec![], vec![2]), (pando_supervision::RULES, vec![1], vec![])] {
+        let mut world = with_slow_replacement(rules);
+        report_copy(&mut world);
+        assert_eq!((processes_on(&world, "n1"), processes_on(&world, "n2")), (on_n1, on_n2), "version {rules}");
+        assert!(world.is_ready("/t/a"));
+    }
+}
+
+#[test]
+fn the_copy_outlasts_a_replacement_that_crashes_or_dies_with_its_node_before_it_is_ready() {
+    let endings: [fn(&mut World); 2] = [|world| world.crash("/t/a", 1), |world| world.lose("n2")];
+    for end in endings {
+        let mut world = with_slow_replacement(pando_supervision::RULES);
+        end(&mut world);
+        report_copy(&mut world);
+        assert_eq!((run_of(&world), world.is_ready("/t/a")), (("n1".into(), 1), true));
+    }
+}
+
 #[test]
 fn no_stop_restart_update_or_drain_waits_for_a_copy_or_is_undone_by_it() {
     let changed = spec(&format!("{CONTINUE}\nenv = {{ A = 'b' }}"));

@@ -2,13 +2,13 @@
 //! keeps running on the node that is cut off. That process is called the *copy*.
 //!
 //! ```text
-//!   lost ──► the child waits for a node ───► a replacement is assigned ──► the replacement has started
+//!   lost ──► the child waits for a node ───► a replacement starts ───────► the replacement is ready
 //!                 └─────── the node returns: the old run continues ─┘          └─ the node returns, and stops its copy
 //! ```
 //!
-//! The cluster remembers the copy while the child waits for a node, and then until its replacement has started. Any
-//! stop, restart or update makes it forget the copy. When the node returns, it stops a copy that the cluster has
-//! forgotten.
+//! The cluster remembers the copy while the child waits for a node, and then until a replacement is ready. Before
+//! rules version 8, that ends when the replacement has started. Any stop, restart or update makes the cluster forget
+//! the copy. When the node returns, it stops a copy that the cluster has forgotten.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,7 @@ use crate::state::queries::{free, is_drained};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 /// Whether a node that is cut off restarts a child by itself after this exit. If not, the child waits for the cluster
 /// to decide. `is_unhealthy` means that the node stopped the child for failing its liveness check.
@@ -49,15 +50,16 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
 
 /// Returns the child's process that may still be running on a cut-off node after `run` was lost.
 ///
-/// If `run` was itself meant to replace such a process, that older process is returned. Otherwise `run` is returned if
-/// it has `on_disconnect = "continue"` and was lost only because its node's lease expired (`is_by_lease`).
+/// `run` itself may be running if it has `on_disconnect = "continue"` and was lost only because its node's lease
+/// expired (`is_by_lease`). If it was meant to replace an older process, it takes that one's place only if it is known
+/// to have started.
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
     let Run { incarnation, since, stage, .. } = *run;
-    run.replaces()
-        .cloned()
-        .or_else(|| may_run.then(|| CutOffCopy { incarnation, node: run.node.clone(), since, stage }))
+    let own = may_run.then(|| CutOffCopy { incarnation, node: run.node.clone(), since, stage });
+    let older = run.replaces().cloned();
+    if stage == Stage::Assigned { older.or(own) } else { own.or(older) }
 }
 
 impl Transition<'_> {
@@ -68,6 +70,30 @@ impl Transition<'_> {
             && let ProcessPhase::Pending(pending) = &mut self.process(path).phase
         {
             pending.cut_off = Some(Box::new(copy));
+        }
+    }
+
+    /// Forgets the copy of a child, so that its node stops it when it returns.
+    pub(super) fn forget_copy(&mut self, path: &Path) {
+        self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
+        if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
+            pending.cut_off = None;
+        }
+    }
+
+    /// Ends a run. If it was a replacement that never became ready, the child's next run replaces the same copy.
+    pub(super) fn end_keeping_copy(&mut self, path: &Path, run: Run, end: RunEnd) {
+        let copy = run.replaces().filter(|_| self.cluster.follows(RULES_8)).cloned();
+        let Some(copy) = copy else { return self.run_over(path, run, end) };
+        let spec_of = |cluster: &Cluster| cluster.process(path).map(|process| process.spec.clone());
+        let spec = spec_of(&self.cluster);
+        self.run_over(path, run, end);
+        if spec_of(&self.cluster) != spec {
+            return; // The next run has a new spec, which the copy lacks.
+        }
+        match self.outage(path) {
+            Some(outage) => outage.replaces = Some(copy),
+            None => self.remember_copy(path, Some(copy)),
         }
     }
 
@@ -87,20 +113,16 @@ impl Transition<'_> {
         }
     }
 
-    /// Handles a node's report of a run that outlived its lease. If the run counts as lost and no replacement has
-    /// started, it becomes the child's current run again.
+    /// Handles a node's report of a run that outlived its lease. If the run counts as lost and the cluster still
+    /// remembers it, it becomes the child's current run again. The node of a replacement then stops that one, because
+    /// the cluster no longer lists it.
     pub(super) fn take_back(&mut self, Ending { path, incarnation, .. }: &Ending, name: &NodeName, id: SessionId) {
         let is_meant = |copy: &&CutOffCopy| copy.incarnation == *incarnation && copy.node == *name;
         let Some(CutOffCopy { since, stage, .. }) = self.cluster.copy_of(path).filter(is_meant).cloned() else {
             return;
         };
         if !may_go_on(&self.cluster, path, name, id) {
-            // The old process cannot become the child's run again. Forget it, so that its node stops it.
-            self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
-            if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
-                pending.cut_off = None;
-            }
-            return;
+            return self.forget_copy(path);
         }
         if let Some(replacement) = self.cluster.run(path).cloned() {
             self.take_off(path, &replacement);

@@ -17,7 +17,7 @@ use crate::state::queries::{is_drained, is_temporary};
 use crate::state::run_end::RunEnd;
 use crate::state::text::human;
 use crate::state::transition::Transition;
-use crate::versions::RULES_6;
+use crate::versions::{RULES_6, RULES_8};
 
 /// The most nodes that a cluster can know. Further nodes are refused a session.
 pub const MAX_NODES: usize = 10_000;
@@ -153,7 +153,7 @@ impl Transition<'_> {
                 // the expired session takes several log entries, and will record this run as lost.
                 let counts = |run: &Run| run.survives_disconnect || !self.cluster.is_unreachable(run);
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id).filter(counts) {
-                    self.run_over(&path, run, RunEnd::Exited { exit, started });
+                    self.end_keeping_copy(&path, run, RunEnd::Exited { exit, started });
                     self.stop_next_run(&path, node, id);
                 }
             }
@@ -209,7 +209,9 @@ impl Transition<'_> {
         }
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
-            run.outage.iter_mut().for_each(|outage| outage.replaces = None);
+        }
+        if !self.cluster.follows(RULES_8) {
+            self.forget_copy(path);
         }
         self.set_timeout(path);
         // A move off a drained node needs slots elsewhere for each temporary group member that has not started yet.
@@ -230,6 +232,7 @@ impl Transition<'_> {
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Stage::Started { pid, at } = run.stage else { return };
         run.stage = Stage::Ready { pid, at };
+        self.forget_copy(path);
         self.begin_rest(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");

@@ -25,8 +25,10 @@ fn only_a_report_of_its_node_brings_a_copy_back(step: Step<'_>) -> Result<(), St
     for path in step.after.members.keys().filter(|path| is_taken_back(step.before, step.after, path)) {
         let is_named =
             matches!(step.word(), Some(Observation::Kept { runs, .. }) if runs.iter().any(|run| run.path == *path));
-        if !is_named || step.before.run(path).is_some_and(|replacement| replacement.stage != Stage::Assigned) {
-            return Err(format!("a copy goes on only if its node reports it before its replacement starts: {path}"));
+        if !is_named
+            || step.before.run(path).is_some_and(|replacement| matches!(replacement.stage, Stage::Ready { .. }))
+        {
+            return Err(format!("a copy goes on only if its node reports it before its replacement is ready: {path}"));
         }
     }
     Ok(())

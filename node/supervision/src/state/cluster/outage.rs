@@ -17,7 +17,7 @@ pub struct RunOutage {
     pub stop_after: Option<(Duration, Duration)>,
     /// The cluster time from which the run counts as ended. It is set, with a timer, while the run is unreachable.
     pub lost_at: Option<Duration>,
-    /// The lost run on a disconnected node that this run replaces. It is cleared once this run has started.
+    /// The lost run on a disconnected node that this run replaces. It is cleared once this run is ready.
     pub replaces: Option<CutOffCopy>,
 }
 
@@ -70,7 +70,7 @@ impl Run {
         self.outage.as_ref()?.lost_at
     }
 
-    /// The lost run that this run is to replace. If the lost run's node returns before this run starts, the lost run
+    /// The lost run that this run is to replace. If the lost run's node returns before this run is ready, the lost run
     /// continues instead.
     pub fn replaces(&self) -> Option<&CutOffCopy> {
         self.outage.as_ref()?.replaces.as_ref().filter(|_| self.stopping.is_none())
