@@ -2,6 +2,7 @@
 
 mod consensus;
 mod failover;
+mod half_broken;
 mod planned_work;
 
 use std::process::Command;

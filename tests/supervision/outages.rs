@@ -62,7 +62,7 @@ fn crash_on_n1(world: &mut World, code: u8) {
     runner.exit(incarnation, ExitHow::Code(code), Some("oh no\n"), now, &mut world.sim.copies);
 }
 
-/// What is recorded for later builds: a restart, a return, a replacement and both ends of `stop_after`.
+/// What is recorded for later builds: a restart, returns, replacements and both ends of `stop_after`.
 pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
     let mut world = World::unraised();
     world.sim.announces_versions = true;
@@ -78,6 +78,11 @@ pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
     world.command(Command::RestartCountdowns);
     world.advance(ms(60_000));
     come_back(&mut world, "n1");
+    // The replacement starts on n1, and n2 returns before it is ready.
+    world.sim.runners.values_mut().for_each(|runner| runner.is_slow = true);
+    cut_off(&mut world, "n2");
+    start_without_readiness(&mut world, "n1");
+    report_copy(&mut world, "n2");
     world.sim.log
 }
 
@@ -129,18 +134,21 @@ fn with_slow_replacement(rules: u32) -> World {
     world.sim.cluster.head.rules = rules;
     world.sim.runners.values_mut().for_each(|runner| runner.is_slow = true);
     cut_off(&mut world, "n1");
-    let n2 = node("n2");
-    world.sim.act(&n2).unwrap();
-    world.sim.start_due(&n2).unwrap();
-    while world.sim.deliver_one(&n2).unwrap() {}
+    start_without_readiness(&mut world, "n2");
     assert_eq!((run_of(&world), world.row("/t/a").state), (("n2".into(), 2), State::Started));
     world
 }
 
-/// Lets n1 report its copy before any replacement can become ready.
-fn report_copy(world: &mut World) {
-    world.rejoin("n1");
-    while world.sim.deliver_one(&node("n1")).unwrap() {}
+fn start_without_readiness(world: &mut World, name: &str) {
+    world.sim.act(&node(name)).unwrap();
+    world.sim.start_due(&node(name)).unwrap();
+    while world.sim.deliver_one(&node(name)).unwrap() {}
+}
+
+/// Lets a node report its copy before any replacement can become ready.
+fn report_copy(world: &mut World, name: &str) {
+    world.rejoin(name);
+    while world.sim.deliver_one(&node(name)).unwrap() {}
     world.advance(ms(1_000));
 }
 
@@ -148,7 +156,7 @@ fn report_copy(world: &mut World) {
 fn the_copy_goes_on_if_its_replacement_has_started_but_is_not_ready() {
     for (rules, on_n1, on_n2) in [(7, vec![], vec![2]), (pando_supervision::RULES, vec![1], vec![])] {
         let mut world = with_slow_replacement(rules);
-        report_copy(&mut world);
+        report_copy(&mut world, "n1");
         assert_eq!((processes_on(&world, "n1"), processes_on(&world, "n2")), (on_n1, on_n2), "version {rules}");
         assert!(world.is_ready("/t/a"));
     }
@@ -160,7 +168,7 @@ fn the_copy_outlasts_a_replacement_that_crashes_or_dies_with_its_node_before_it_
     for end in endings {
         let mut world = with_slow_replacement(pando_supervision::RULES);
         end(&mut world);
-        report_copy(&mut world);
+        report_copy(&mut world, "n1");
         assert_eq!((run_of(&world), world.is_ready("/t/a")), (("n1".into(), 1), true));
     }
 }

@@ -109,6 +109,8 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (on_demand::run, 202_612_250_895, "a repeated version of a node changed the state"),
         (planned::run, 83, "a group that fitted without its dismissed spare kept waiting"),
         (planned::run, 97, "a pool that was removed and added again waited for its old spare for ever"),
+        (planned::run, 614, "a pool that a drain moved as a whole kept the spare workers of its restart"),
+        (policies::run, 850, "an update started a child while a restart of its former group was under way"),
         (planned::run, 793, "a group that could move without its dismissed spare stayed on a drained node"),
         (planned::run, 202_612_300_106, "a pool that its group stopped forgot to dismiss its spare workers"),
         (outages::run, 202_612_290_158, "a cut-off temporary child that became permanent was never replaced"),

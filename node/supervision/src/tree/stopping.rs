@@ -17,7 +17,7 @@ use crate::state::steps::NEXT_STEP;
 use crate::state::subtree::name_below;
 use crate::state::transition::Transition;
 use crate::tree::rollouts::review_planned_work_below;
-use crate::versions::{RULES_3, RULES_7};
+use crate::versions::{RULES_3, RULES_7, RULES_8};
 
 impl Transition<'_> {
     /// Asks the run of a process to stop. It does nothing if the run is already stopping.
@@ -39,6 +39,10 @@ impl Transition<'_> {
         }
         self.touch(&node, session);
         self.mail().worker_stops(path);
+        // The pool may have kept its spare workers only for a planned restart or move of this run.
+        if self.cluster.follows(RULES_8) && !self.cluster.index.turns.spares().is_empty() {
+            self.agenda.add(FollowUp::OfferTurn(path.clone()));
+        }
         // A colocated child must start on the node where its siblings run, but a stopping run does not count for that.
         // So run placement again, because a waiting sibling may now be free to start on another node.
         if colocated_by(&self.cluster, path).is_some() {

@@ -311,7 +311,7 @@ fn a_delay_goes_along_to_another_node(step: Step<'_>, applied: &Applied) -> Resu
             ProcessPhase::Assigned(_) | ProcessPhase::Down(_) => continue,
         };
         let reported = matches!(step.word(), Some(Observation::Exited { .. }));
-        if starts < due && !reported {
+        if starts < due && !reported && !super::unreachable::is_taken_back(step.before, step.after, path) {
             return Err(format!("a delay goes along: {path} owed until {due:?} and may start at {starts:?}"));
         }
     }
