@@ -29,6 +29,8 @@ const CHANGE_LIMIT: Duration = super::forward::LONGEST_CHANGE;
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
 /// If a voter says within this time that it is busy, the next one is asked.
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
+/// A call that waits for the leader checks this often whether another voter has taken over.
+const LEADER_CHECK_EVERY: Duration = Duration::from_millis(50);
 /// The memory that a relayed read is taken to need.
 const RELAY_BYTES: usize = 512 << 10;
 
@@ -95,7 +97,12 @@ impl Api {
         let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
         let (mut refused, mut best, mut was_lost, mut is_unknown) = (None, None, false, false);
         for (name, address) in &self.voters_to_ask() {
-            match self.relay_to(call, name, address).await {
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.relay_to(call, name, address) => outcome,
+                () = self.until_deposed(name), if may_be_repeated(call) && !call.is_stream() => RelayOutcome::Lost,
+            };
+            match outcome {
                 RelayOutcome::Answered(relayed) => {
                     return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed }));
                 }
@@ -137,6 +144,18 @@ impl Api {
         let mut voters = Vec::from_iter(self.directory.voters().into_iter().filter(|(name, _)| *name != self.own));
         voters.sort_by_cached_key(|(name, _)| (detours.via(name).is_some(), Some(name) != first.as_ref()));
         voters
+    }
+
+    /// Waits until another voter answers the beats that `voter` answers now. A call to a leader that has just died would
+    /// otherwise wait until its connection times out. This never returns if `voter` does not lead.
+    async fn until_deposed(&self, voter: &NodeName) {
+        let leader = || self.troubles.detours.last_answer().map(|answer| answer.leader);
+        if leader().as_ref() != Some(voter) {
+            return std::future::pending().await;
+        }
+        while leader().is_none_or(|leader| leader == *voter) {
+            tokio::time::sleep(LEADER_CHECK_EVERY).await;
+        }
     }
 
     async fn relay_to(&self, call: &Call, name: &NodeName, address: &str) -> RelayOutcome {

@@ -23,7 +23,11 @@ impl Api {
     }
 
     async fn silence_of(&self, name: &NodeName, address: &str) -> Option<Trouble> {
-        let error = self.peers.ask(name, address, &PeerCall::Clock, ANSWER_LIMIT).await.err()?;
+        let ask = || self.peers.ask(name, address, &PeerCall::Clock, ANSWER_LIMIT);
+        let mut error = ask().await.err()?;
+        if error.kind() == ErrorKind::ConnectionReset {
+            error = ask().await.err()?; // The old connection to a dead voter may just have timed out.
+        }
         // Any other error is a reaction of the voter, such as that of an old build which does not know the call.
         matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused).then(|| {
             let message = format!("the voter {name} at {address} does not answer {}", self.own);

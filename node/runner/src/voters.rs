@@ -450,7 +450,12 @@ impl VoterLink {
         loop {
             tokio::select! {
                 biased;
-                Some(message) = answers.recv() => drop(self.events.send(VoterEvent::Message(self.name.clone(), message)).await),
+                Some(message) = answers.recv() => {
+                    if matches!(message, LeaderWord::Answer { .. }) {
+                        self.detours.note_answer(&self.name, self.dial * 3);
+                    }
+                    _ = self.events.send(VoterEvent::Message(self.name.clone(), message)).await;
+                }
                 beat = beats.recv() => {
                     let Some(beat) = beat else { return Ok(()) };
                     self.unacknowledged.store(0, Ordering::Relaxed);

@@ -155,7 +155,7 @@ impl Detours {
         }
     }
 
-    /// The last answer to a beat that came from another node, unless it is too old to say who leads.
+    /// The last answer to a beat, unless it is too old to say who leads.
     pub fn last_answer(&self) -> Option<BeatAnswer> {
         let answer = self.last_answer.lock().unwrap_or_else(PoisonError::into_inner).clone();
         answer.filter(|answer| answer.at.elapsed() < answer.valid_for)

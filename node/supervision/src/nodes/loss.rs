@@ -27,7 +27,7 @@ impl Transition<'_> {
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
             EndProof::Obituary(how) => {
-                self.end_session_as(node, id, TeardownKind::Obituary(clipped(&how, MAX_WHY).to_owned()))
+                self.end_session_as(node, id, TeardownKind::Obituary(clipped(&how, MAX_WHY).to_owned()));
             }
             EndProof::Lease => self.lease_expired(node, id, Duration::ZERO),
             EndProof::Silence(time) => self.lease_expired(node, id, time),
