@@ -24,6 +24,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
                 .iter()
                 .fold(text, |text, index| text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), ""));
             let text = text.replace("#[serde(skip)]\n    pub worker_index: WorkerIndex,", "");
+            let text = text.replace("#[serde(skip)]\n    trial_starts: OrdMap<", "");
             // Snapshots store an unfinished restore in parts of its own.
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
             // The same holds for scheduled messages and for keys.
