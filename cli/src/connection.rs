@@ -24,7 +24,7 @@ use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::task_streams::{TaskCall, TaskReply};
 use pando_protocol::token::TokenRow;
 use pando_protocol::trouble::Trouble;
-use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
+use pando_protocol::view::{AvoidedNode, ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
 pub use self::deploys::is_too_old;
@@ -174,6 +174,15 @@ impl Connection {
                 Ok(all)
             }
             roots => roots,
+        }
+    }
+
+    /// The nodes that get new children last. An older node knows of none.
+    pub async fn avoided_nodes(&self, freshness: Freshness) -> Result<Vec<AvoidedNode>, Failure> {
+        let take = |found| if let Found::AvoidedNodes(nodes) = found { Some(nodes) } else { None };
+        match self.read(Query::AvoidedNodes, freshness, take).await {
+            Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
+            read => Ok(read?.value),
         }
     }
 

@@ -28,6 +28,10 @@ use crate::config::Config;
 const FILE: &str = "cluster.id";
 /// A node does not start while its data folder has this file. The file holds the reason.
 const SUPERSEDED: &str = "superseded";
+/// A voter has this file if a backup was restored into its cluster. It then knows that before it has loaded its state.
+const RESTORED: &str = "restored";
+/// How often a voter checks its state for a restore.
+const CHECK_FOR_RESTORE: Duration = Duration::from_millis(500);
 /// A superseded node stops after this time, even if its disk has not stored the reason yet.
 const WRITE_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before the leader proposes an id again.
@@ -42,6 +46,9 @@ pub fn load(config: &Config, directory: &Directory, cluster_id_check: &ClusterId
     if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
         pando_node_host::restart::forbid_restart();
         bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
+    }
+    if config.data.join(RESTORED).exists() {
+        cluster_id_check.note_restore();
     }
     let file = config.data.join(FILE);
     let stored = match std::fs::read_to_string(&file).and_then(|text| text.trim().parse().map_err(io::Error::other)) {
@@ -82,8 +89,16 @@ pub fn keep(cluster_id_check: ClusterIdCheck, directory: &Directory, disk: Disk)
     async move { _ = tokio::join!(show_members, save_id) }
 }
 
-/// Runs on a voter. It takes the id from the state, and shows in the handshake whether a leader confirms that state.
-pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, freshness: FreshnessTracker) {
+/// Runs on a voter. It takes the id from the state, and shows in the handshake whether a leader confirms that state. It
+/// also notes a restore.
+pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, freshness: FreshnessTracker, disk: Disk) {
+    let note_restore = async {
+        while !control.published.borrow().cluster.head.was_restored {
+            tokio::time::sleep(CHECK_FOR_RESTORE).await;
+        }
+        cluster_id_check.note_restore();
+        save(&disk, RESTORED, "A backup was restored into this cluster, so it never yields to another.\n".into()).await;
+    };
     let take_id = async {
         let id = identify(&control).await;
         cluster_id_check.update(|handshake| handshake.cluster = id.or(handshake.cluster));
@@ -108,7 +123,7 @@ pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, fr
             }
         }
     };
-    tokio::join!(take_id, show_confirmation);
+    tokio::join!(take_id, show_confirmation, note_restore);
 }
 
 /// Waits until another cluster claims this node, and notes that in the data folder. Returns why the node must end.

@@ -20,10 +20,12 @@ mod golden;
 pub mod host;
 mod logging;
 pub mod node;
+pub mod number_floor;
 pub mod program;
 mod resources;
 #[cfg(test)]
 mod session_tests;
+mod stopped_voter;
 mod stream_router;
 mod systemd;
 pub mod voter;

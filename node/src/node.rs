@@ -191,8 +191,12 @@ fn serve_api(
         troubles: resources.troubles.clone(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
-        let identify =
-            crate::cluster_id::follow_state(peers.cluster_id_check().clone(), control.clone(), freshness.clone());
+        let identify = crate::cluster_id::follow_state(
+            peers.cluster_id_check().clone(),
+            control.clone(),
+            freshness.clone(),
+            resources.disk.clone(),
+        );
         tasks.spawn(until_stopped(stop, identify));
         tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
         let follow = pando_node_api::file_upkeep::run(resources.files.clone(), control, freshness);

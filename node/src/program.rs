@@ -3,6 +3,7 @@
 
 mod backup;
 mod setup;
+mod skip_numbers;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -32,6 +33,7 @@ pando-node setup FILE       sets this machine up from a file of `pando setup`, a
 pando-node run --help       shows the flags for running a node
 pando-node check …          takes the flags of `run`, checks them and the certificate, and prints the build
 pando-node backup …         saves a backup from the data folder of a stopped voter
+pando-node skip-numbers …   keeps incarnations growing after the data folders were restored from a copy
 pando-node launch -- …      for services and containers: passes signals on and waits for the guard of a dead node
 pando-node guard            started by the node itself
 pando-node sweep DATA       kills the processes that a dead node left behind; runs automatically
@@ -57,7 +59,10 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(args)), rules),
-        Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(args))),
+        Some("backup") => complete(backup::BackupArguments::parse_from(std::iter::once(program).chain(args)).save()),
+        Some("skip-numbers") => {
+            complete(skip_numbers::SkipArguments::parse_from(std::iter::once(program).chain(args)).run())
+        }
         Some("setup") => ended(setup::SetupArguments::parse_from(std::iter::once(program).chain(args)).run()),
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
@@ -110,9 +115,9 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
     ExitCode::from(USAGE)
 }
 
-fn save_backup(arguments: &backup::BackupArguments) -> ExitCode {
-    let save = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(arguments.save());
-    ended(save())
+fn complete(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command);
+    ended(run())
 }
 
 fn ended(outcome: anyhow::Result<()>) -> ExitCode {

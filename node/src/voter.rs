@@ -23,7 +23,7 @@ use pando_node_consensus::storage::identity::DataFolder;
 use pando_node_consensus::storage::log::{Cut, LogOptions, LogStore};
 use pando_node_consensus::storage::retention::{Limits, Retention};
 use pando_node_consensus::storage::snapshot::SnapshotStore;
-use pando_node_consensus::troubles::WallClock;
+use pando_node_consensus::troubles::{WallClock, leader};
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
 use pando_node_host::memory::Memory;
@@ -55,6 +55,7 @@ impl ControlPlane {
     /// Opens what the node kept and starts Raft on it.
     pub async fn start(resources: &Resources) -> Result<Self> {
         let Resources { config, folder, disk, credentials, peers, directory, memory, troubles, stop, .. } = resources;
+        let floor = crate::number_floor::load(&config.data)?;
         let rules = Rules { known: config.rules, ..RULES };
         let (mut storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
         storage.log = storage.log.on(disk.clone());
@@ -63,7 +64,9 @@ impl ControlPlane {
         let VoterStorage { log, snapshots, published, events, instruments, election } = storage;
         // No follower answers between two heartbeats of an idle leader.
         let quorum_check = leadership::quorum_check(&raft, config.times.heartbeat * 2);
-        let (control, ends) = Control::new(config.name.clone(), published.clone(), events, instruments, quorum_check);
+        let (mut control, ends) =
+            Control::new(config.name.clone(), published.clone(), events, instruments, quorum_check);
+        control.floor = floor;
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
         parts.propose(ends.proposals, ends.mail, memory, troubles.clock.clone());
         parts.lead(ends.proofs, credentials, directory, &election);
@@ -74,6 +77,7 @@ impl ControlPlane {
         }
         parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.offered_rules()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
+        parts.spawn(leader::watch(control.clone(), troubles.clone()));
         parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, TRANSFER_LIMIT));
 
         let (fail, failed) = watch::channel(None);

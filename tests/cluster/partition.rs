@@ -28,7 +28,7 @@ fn a_partition_moves_an_exclusive_child_once_and_a_short_one_moves_nothing() {
 }
 
 #[test]
-fn a_guard_that_hangs_while_its_node_is_cut_off_is_killed_with_all_it_runs_before_the_lease_ends() {
+fn a_node_that_is_cut_off_kills_its_children_before_the_lease_ends_if_its_guard_hangs() {
     in_own_network(guard_hangs_in_partition());
 }
 
@@ -133,8 +133,6 @@ async fn guard_hangs_in_partition() {
     let cut = now();
     wait_until("the partition to be on", SOON, async || now() - cut, |passed| *passed >= 100).await;
     send(guard, Signal::STOP);
-    let status = cluster.node(&home).ended(SOON);
-    assert_eq!(status.code(), Some(70), "a node whose guard hangs ends, and says so: {status}");
     let moved = |row: &TreeRow| row.state == State::Running && row.incarnation > first.incarnation;
     let new = wait_until("the child elsewhere", SOON, async || cluster.row("/t/only").await, moved).await;
     let long_after = now() + 1_000;
@@ -150,8 +148,8 @@ async fn guard_hangs_in_partition() {
     assert!(ended <= cut + u64::try_from(LEASE.as_millis()).expect("a small number"), "it stopped within its lease");
     assert_eq!(overlap(&seen), None, "{seen:#?}");
 
+    send(guard, Signal::CONT);
     heal(&home);
-    cluster.node(&home).start();
     cluster.all_up().await;
     let row = cluster.row("/t/only").await;
     assert_eq!((row.incarnation, row.restarts), (Some(new), 0), "nobody pays, and nothing moves back");

@@ -1,11 +1,11 @@
-//! Nodes that are broken in part, with the checks of `--varied`.
+//! Nodes that are broken in part, with the checks of varied runs.
 //!
 //! Seed 3 has three voters and the agent n4. The pool with `"continue"` runs on n3 and n4, and takes 4 s to start.
 
 use crate::{assert_in_order, simulate};
 
 fn with_faults(faults: &str) -> String {
-    simulate(&format!("--varied --seeds 3 --seconds 1 --faults {faults}"))
+    simulate(&format!("--parts web --seeds 3 --seconds 1 --faults {faults}"))
 }
 
 #[test]
@@ -31,4 +31,44 @@ fn a_copy_that_serves_goes_on_if_its_node_returns_before_the_replacement_is_read
     let trace = with_faults("0+1:transfer:n1 300+3000:isolate:n3 300+3000:isolate:n4");
     assert_in_order(&trace, &["/web/web/0 starts", "all faults have ended", "/web/web/0 ends"]);
     assert!(!trace.contains("n3: /web/web/0 ends") && !trace.contains("n4: /web/web/1 ends"), "{trace}");
+}
+
+#[test]
+fn a_late_guard_costs_only_the_children_that_need_fencing() {
+    let trace = with_faults("0+1:transfer:n1 300+4000:pause-guard:n3");
+    assert_in_order(&trace, &["the guard is late", "guard_late", "n3: nothing is left of session", "all is well"]);
+    assert!(
+        !trace.contains("n3: the node exits") && !trace.contains("n3: /web/web/0 ends: Signal(Signal(9"),
+        "{trace}"
+    );
+}
+
+#[test]
+fn a_node_kills_a_child_with_stop_after_in_the_place_of_its_guard() {
+    let faults = "0+7000:pause-guard:n1 0+7000:pause-guard:n2 0+7000:pause-guard:n3 0+7000:pause-guard:n4";
+    let trace = simulate(&format!("--parts patient --seeds 3 --seconds 1 --faults {faults}"));
+    assert_in_order(&trace, &["a child whose stop_after has passed", "/patient/patient ends", "all is well"]);
+}
+
+#[test]
+fn a_node_whose_disk_hangs_gives_back_what_no_other_node_could_take_first() {
+    // All nodes are lost once, so that the one with the frozen disk is not avoided more than the others.
+    let faults = "0+1:transfer:n1 300+9000:freeze:n4 400+2500:isolate:all";
+    let trace = simulate(&format!("--parts every-node --seeds 3 --seconds 1 --faults {faults}"));
+    assert_in_order(&trace, &["gives it back", "all faults have ended", "all is well"]);
+}
+
+#[test]
+fn a_cron_job_does_not_go_to_a_node_whose_link_flaps() {
+    let trace = simulate("--parts cron --seeds 3 --seconds 1 --faults 0+1:transfer:n1 300+9000:flap:n4:2500");
+    let after_loss = trace.split_once("silent beyond its lease").unwrap().1;
+    assert!(after_loss.contains("/cron/job starts") && !after_loss.contains("n4: /cron/job starts"), "{trace}");
+}
+
+#[test]
+fn incarnations_grow_after_a_restore_and_a_twin_stops() {
+    for disaster in ["restore", "rollback", "twin"] {
+        let trace = simulate(&format!("--parts {disaster},every-node --seeds 3 --seconds 1 --faults 0+100:kill:n4"));
+        assert_in_order(&trace, &["all is well", "DISASTER"]);
+    }
 }

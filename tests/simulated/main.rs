@@ -8,6 +8,7 @@ mod planned_work;
 use std::process::Command;
 
 /// Runs the simulator and expects that all promises hold. Returns the trace together with the logs of the nodes.
+/// The run is plain, unless the arguments name its parts.
 fn simulate(arguments: &str) -> String {
     simulate_with_logs(arguments, "pando=info")
 }
@@ -15,6 +16,7 @@ fn simulate(arguments: &str) -> String {
 fn simulate_with_logs(arguments: &str, filter: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
     command.args(["--no-shrink", "--trace"]).args(arguments.split_whitespace()).env("RUST_LOG", filter);
+    command.args((!arguments.contains("--parts")).then_some("--plain"));
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
@@ -64,7 +66,7 @@ fn a_large_message_on_thin_links_does_not_stop_the_cluster() {
 #[test]
 fn a_node_that_is_cut_off_kills_its_children_although_its_guard_hangs() {
     let trace = simulate("--seeds 2 --seconds 4 --faults 0+3000:isolate:n2 1400+1600:pause-guard:n2");
-    assert_in_order(&trace, &["the guard is killed", "silent beyond its lease"]);
+    assert_in_order(&trace, &["the guard is late", "silent beyond its lease"]);
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
         "--seeds 1057 --seconds 8 --faults 1440+4997:pause-guard:n1 2339+1926:suspend:leader",
         "--seeds 2 --seconds 1 --faults 0+4000:pause-guard:n1 100+3000:suspend:n1",
     ] {
-        assert_in_order(&simulate(arguments), &["the lease has ended", "the guard did not confirm", "ends: Signal"]);
+        assert_in_order(&simulate(arguments), &["the lease has ended", "the guard is late", "ends: Signal"]);
     }
 }
 
@@ -84,14 +86,14 @@ fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
     let trace = simulate(
         "--seeds 300471 --seconds 3 --faults 1109+1891:pause-guard:leader 1216+1784:suspend:n2 1898+1066:pause-guard:n4",
     );
-    assert_eq!(trace.matches("the guard is killed").count(), 1, "{trace}");
+    assert!(!trace.contains("the guard is killed"), "{trace}");
 }
 
 #[test]
 fn a_node_that_has_slept_keeps_a_guard_that_works() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 100+3000:suspend:n1");
     assert_in_order(&trace, &["silent beyond its lease", "n1: nothing is left of session", "a session is granted"]);
-    assert!(!trace.contains("the guard is killed"), "{trace}");
+    assert!(!trace.contains("the guard is late"), "{trace}");
 }
 
 #[test]
@@ -109,7 +111,8 @@ fn a_crash_that_has_no_payer_at_the_switch_from_the_old_mail_rules_costs_no_atte
 fn neither_the_start_nor_a_long_election_excuses_a_killed_child() {
     // No cluster can bear this loss, but lost packets excuse nothing.
     for fault in ["600+150:pause:leader", "0+4000:kill:leader"] {
-        let arguments = ["--no-shrink", "--seeds", "2", "--seconds", "4", "--faults", "0+4000:loss:all:70", fault];
+        let arguments =
+            ["--no-shrink", "--plain", "--seeds", "2", "--seconds", "4", "--faults", "0+4000:loss:all:70", fault];
         let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().unwrap();
         let is_reported = String::from_utf8_lossy(&output.stdout).contains("only faults interrupt a child");
         assert!(!output.status.success() && is_reported, "{output:?}");
@@ -125,8 +128,10 @@ fn a_fault_that_cannot_be_played_is_refused() {
         ("0+1:kill:n1:5", "takes no number"),
         ("18446744073709551615+5:kill:n1", "end within"),
     ] {
-        let output =
-            Command::new(env!("CARGO_BIN_EXE_simulate")).args(["--seeds=2", "--faults", fault]).output().unwrap();
+        let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
+            .args(["--plain", "--seeds=2", "--faults", fault])
+            .output()
+            .unwrap();
         assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
     }
 }

@@ -9,12 +9,12 @@ use pando_node_consensus::control::members_of;
 
 use crate::books::Books;
 use crate::machine::Machine;
-use crate::surroundings::{shared, violate};
+use crate::surroundings::{scaled, shared, violate};
 
 /// The faults of this many milliseconds count for an interruption.
 const WINDOW_MS: u64 = 5_000;
 /// A machine must keep its children if it was not served for less than this within the window.
-const BEARABLE_MS: usize = 1_000;
+const BEARABLE_MS: u64 = 1_000;
 /// An election may take this long, and [`ELECTION_SYNCS`] fsyncs of the slowest voter.
 const ELECTION_MS: u64 = 800;
 const ELECTION_SYNCS: u64 = 4;
@@ -49,7 +49,7 @@ impl Availability {
 
     /// Lets a machine's children be interrupted from now on for the length of the window.
     pub fn excuse(&mut self, machine: usize, now: u64) {
-        self.unserved[machine] = VecDeque::from(vec![now; BEARABLE_MS]);
+        self.unserved[machine] = VecDeque::from(vec![now; bearable()]);
     }
 
     /// Whether a machine was served in the millisecond `now`, which was checked last.
@@ -59,7 +59,7 @@ impl Availability {
 
     /// Whether the faults of the window may have cost a machine its lease.
     pub fn may_have_lost_lease(&self, machine: usize) -> bool {
-        self.unserved[machine].len() >= BEARABLE_MS
+        self.unserved[machine].len() >= bearable()
     }
 
     /// Lets the start of the cluster excuse nothing.
@@ -78,7 +78,8 @@ impl Availability {
         let shared = shared();
         let disks = shared.disks.iter().zip(machines).filter(|(_, machine)| machine.votes() && machine.is_active());
         let slowest = disks.map(|(disk, _)| disk.sync_ms).max().unwrap_or(0);
-        self.election_until = self.election_until.max(shared.now + ELECTION_MS + ELECTION_SYNCS * slowest);
+        self.election_until =
+            self.election_until.max(shared.now + ELECTION_MS * shared.scale + ELECTION_SYNCS * slowest);
     }
 
     pub fn check(&mut self, machines: &[Machine], applied: u64, is_sending: bool, books: &mut Books) {
@@ -104,7 +105,8 @@ impl Availability {
             let is_served = |index: usize| {
                 let helps = |voter: usize| if is_leader_well { reaches(voter, self.leader) } else { can_win(voter) };
                 let has_way = |voter: &usize| reaches(index, *voter) && helps(*voter);
-                let seeks_detour = is_leader_well && (1..DETOUR_MS).contains(&(shared.now - self.direct_at[index]));
+                let seeks_detour =
+                    is_leader_well && (1..DETOUR_MS * shared.scale).contains(&(shared.now - self.direct_at[index]));
                 let runs = machines[index].is_active() && !machines[index].condition.is_guard_paused;
                 runs && !may_elect && !seeks_detour && voters.iter().any(has_way)
             };
@@ -119,20 +121,21 @@ impl Availability {
         for (unserved, _) in self.unserved.iter_mut().zip(served).filter(|(_, is_served)| !is_served) {
             unserved.push_back(now);
         }
+        let window = scaled(WINDOW_MS);
         for unserved in &mut self.unserved {
-            while unserved.pop_front_if(|at| *at + WINDOW_MS < now).is_some() {}
+            while unserved.pop_front_if(|at| *at + window < now).is_some() {}
         }
         for (machine, path) in books.interrupted.drain(..) {
             let unserved = self.unserved[machine].len();
-            if unserved < BEARABLE_MS && machines[machine].is_active() {
+            if unserved < bearable() && machines[machine].is_active() {
                 let details = format!("{path} was ended on n{}, which was not served for {unserved} ms", machine + 1);
                 violate("only faults interrupt a child", details);
             }
         }
         if applied > self.progress.0 || !can_write || !is_sending || was_hit {
             self.progress = (applied, now);
-        } else if now > self.progress.1 + PROGRESS_MS {
-            violate("a majority makes progress", format!("nothing was committed for {PROGRESS_MS} ms"));
+        } else if now > self.progress.1 + scaled(PROGRESS_MS) {
+            violate("a majority makes progress", format!("nothing was committed for {} ms", scaled(PROGRESS_MS)));
         }
     }
 
@@ -152,4 +155,8 @@ impl Availability {
             }
         }
     }
+}
+
+fn bearable() -> usize {
+    scaled(BEARABLE_MS) as usize
 }

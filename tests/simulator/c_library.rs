@@ -1,4 +1,5 @@
-//! Replaces the C library's sources of randomness and its wall clock, so that one seed decides a whole run.
+//! Replaces the C library's sources of randomness and its wall clock, so that one seed decides a whole run. It also
+//! reports each sync to `durable`.
 //!
 //! Hash maps, tokio, TLS and election timeouts all draw from `getrandom` in the end. `ring` reaches it through `syscall`.
 //! Only the thread that called [`seed`] gets played values.
@@ -84,4 +85,16 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
     type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
     // SAFETY: The original has this signature, and gets the caller's arguments.
     unsafe { std::mem::transmute::<*mut c_void, ClockGettime>(original(c"clock_gettime", &ORIGINAL))(clock, time) }
+}
+
+// A played disk is a folder in memory, so nothing else needs to be done.
+#[unsafe(no_mangle)]
+extern "C" fn fsync(descriptor: c_int) -> c_int {
+    crate::durable::note_sync(descriptor);
+    0
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn fdatasync(descriptor: c_int) -> c_int {
+    fsync(descriptor)
 }

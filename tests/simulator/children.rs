@@ -14,8 +14,9 @@ use pando_protocol::spec::Signal;
 use serde_json::{Value, json};
 
 use crate::books::{Books, Crash};
-use crate::clients::{MAILBOX, WEB};
+use crate::clients::{CRASHER, MAILBOX};
 use crate::keys::ECHO;
+use crate::parts::{JOB, MEMBER, PATIENT, WEB};
 use crate::surroundings::trace;
 
 /// How long a program takes to obey its stop signal.
@@ -50,7 +51,7 @@ impl Child {
         let path = order.environment.iter().find_map(|variable| variable.strip_prefix(b"PANDO_PATH="));
         let path = String::from_utf8_lossy(path.expect("every child gets its path")).into_owned();
         let program = order.command[0].clone();
-        // The argument is in milliseconds. After that time, `crasher` crashes and `web` becomes ready.
+        // The argument is in milliseconds. After that time, `crasher` crashes, `job` succeeds and `web` becomes ready.
         let after = order.command.get(1).map_or(0, |word| word.parse::<u64>().expect("a number"));
         Self {
             path,
@@ -58,7 +59,11 @@ impl Child {
             session: order.session,
             began: now,
             ready_at: if program == WEB { now + after } else { now },
-            end: (program == "crasher").then_some((now + after, EndedHow::Code(1), false)),
+            end: match program.as_str() {
+                CRASHER => Some((now + after, EndedHow::Code(1), false)),
+                JOB => Some((now + after, EndedHow::Code(0), false)),
+                _ => None,
+            },
             program,
             worker: order.confinement.worker_socket.as_deref().and_then(Worker::connect),
             _output: output,
@@ -85,8 +90,16 @@ impl Child {
         self.worker.as_ref().filter(|worker| worker.busy_until.is_some())?.waiting.front()?.0["key"].as_str()
     }
 
-    pub fn stop(&mut self, signal: Signal, now: u64) {
-        self.end_at(now + STOP_MS, EndedHow::Signal(signal), false);
+    /// Whether the fault of another node may stop it, because it restarts with its group.
+    pub fn is_in_group(&self) -> bool {
+        self.program == MEMBER
+    }
+
+    pub fn stop(&mut self, signal: Signal, grace: Option<Duration>, now: u64) {
+        match grace.filter(|_| self.program == PATIENT) {
+            Some(grace) => self.kill(now + grace.as_millis() as u64),
+            None => self.end_at(now + STOP_MS, EndedHow::Signal(signal), false),
+        }
     }
 
     pub fn kill(&mut self, at: u64) {
@@ -106,7 +119,7 @@ impl Child {
             self.end_at(now, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
-        if self.program == "crasher" && how == EndedHow::Code(1) {
+        if self.program == CRASHER && how == EndedHow::Code(1) {
             books.crashes += 1;
             books.new_crashes.push(Crash { message: None, session: self.session });
         }

@@ -1,11 +1,13 @@
 //! The clients of a run: they apply the specs, send messages and act as the operator, all with the shipped client.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
 use pando_protocol::client::Client;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::quic::{self, Tuning};
@@ -13,7 +15,9 @@ use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
+use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::spec_file::{self, Format};
+use pando_supervision::{Cluster, backup};
 use quinn::Endpoint;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -21,6 +25,7 @@ use tokio::time::sleep;
 use crate::books::Books;
 use crate::machine::identity_folder;
 use crate::network::{address, udp};
+use crate::parts::{Part, SPAWNED};
 use crate::process::Process;
 use crate::schedule::Setup;
 use crate::surroundings::trace;
@@ -33,9 +38,7 @@ pub const MAX_ATTEMPTS: u32 = 2;
 pub const MAX_NODE_LOSSES: u32 = 2;
 /// The children that must run at the end: three servers and two workers.
 pub const STEADY_CHILDREN: usize = 5;
-/// The program and the size of the pool with `on_disconnect = "continue"`, which only varied runs have.
-pub const WEB: &str = "web";
-pub const WEB_WORKERS: usize = 2;
+pub const CRASHER: &str = "crasher";
 pub const SERVERS: &str = "/site/server";
 pub const MAILBOX: &str = "/mail/worker";
 
@@ -66,20 +69,6 @@ fn specs(seconds: u64) -> [String; 3] {
     ]
 }
 
-fn web_spec(start_ms: u64) -> String {
-    format!(
-        r#"name = "{WEB}"
-        [[children]]
-        id = "{WEB}"
-        command = ["{WEB}", "{start_ms}"]
-        count = {WEB_WORKERS}
-        place.spread = "host"
-        max_node_losses = "unlimited"
-        on_disconnect = "continue"
-        ready = {{ exec = ["check"], within = "10m" }}"#
-    )
-}
-
 pub struct Clients {
     process: Process,
     identity: Identity,
@@ -108,10 +97,29 @@ impl Clients {
     }
 
     pub fn apply_specs(&mut self, setup: &Setup, seconds: u64) {
-        for text in specs(seconds).into_iter().chain(setup.is_varied.then(|| web_spec(setup.web_start_ms))) {
+        let optional = setup.parts.iter().filter_map(|part| part.spec(setup.web_start_ms));
+        for text in specs(seconds).into_iter().chain(optional) {
             let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
             self.act(|client| insist(client, Change::Apply(spec)));
         }
+        for path in SPAWNED.into_iter().filter(|_| setup.has(Part::Template)) {
+            let spawn = OnDemandChange::Spawn(path.parse().expect("a path"), BTreeMap::new());
+            self.act(|client| insist(client, Change::OnDemand(spawn)));
+        }
+    }
+
+    /// Restores a state that was prepared for a backup.
+    pub fn restore(&mut self, saved: &Cluster) {
+        let summary = BackupSummary { rules: saved.head.rules, ..BackupSummary::default() };
+        let pieces = backup::pieces(saved).zip(0..).map(|(piece, after)| (piece.expect("a piece"), after));
+        let mut actions = vec![RestoreAction::Begin(summary)];
+        actions.extend(pieces.map(|(piece, after)| RestoreAction::Add { after, piece }));
+        actions.push(RestoreAction::Finish { pieces: actions.len() as u64 - 1, age_seconds: 0 });
+        self.act(async move |client| {
+            for action in actions {
+                insist(client.clone(), Change::Restore(Box::new(RestoreStep { backup: 1, action }))).await;
+            }
+        });
     }
 
     fn act<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Arc<Client>) -> F) {

@@ -10,6 +10,7 @@ use pando_node_guard::messages::{
 };
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_guard::{BootTime, GuardAction, GuardInput, GuardRules};
+use pando_node_runner::children::Victims;
 use pando_protocol::ids::SessionId;
 
 use crate::books::Books;
@@ -17,8 +18,8 @@ use crate::children::Child;
 use crate::schedule::Hardware;
 use crate::surroundings::{now, trace};
 
-/// A node must bear a shorter pause of its guard. Its own limit is half a lease.
-const LONG_PAUSE: Duration = Duration::from_millis(950);
+/// A node must bear a shorter pause of its guard. Its own limit is a lease and 30 s.
+const LONG_PAUSE: Duration = Duration::from_millis(31_950);
 /// The time from the decision of a node to the death of its guard.
 const KILL_ON_ITS_WAY: Duration = Duration::from_millis(3);
 
@@ -80,10 +81,19 @@ impl Guard {
         self.hangs(clock) || self.last_hung.is_some_and(|hung| clock <= hung.plus(KILL_ON_ITS_WAY))
     }
 
-    /// Whether it has been silent for long, or has missed a deadline.
+    /// Whether it has been silent for long.
     fn hangs(&self, clock: BootTime) -> bool {
-        let has_missed_deadline = self.rules.next_deadline().is_some_and(|deadline| deadline <= clock);
-        self.is_paused && (self.last_ran.plus(LONG_PAUSE) <= clock || has_missed_deadline)
+        self.is_paused && self.last_ran.plus(LONG_PAUSE) <= clock
+    }
+
+    /// Kills children as the node does if this guard is late.
+    pub fn kill_below(&mut self, victims: &Victims) {
+        let is_victim = |child: &&mut Child| match victims {
+            Victims::AllBut(spared) => spared.iter().all(|run| run.incarnation != child.incarnation),
+            Victims::Only(run) => run.incarnation == child.incarnation,
+        };
+        let at = now() + self.hardware.kill_ms;
+        self.children.values_mut().filter(is_victim).for_each(|child| child.kill(at));
     }
 
     /// Lets the guard and its children run for a millisecond.
@@ -183,11 +193,12 @@ impl Guard {
     fn order(&mut self, run: RunId, order: &ToReaper, books: &mut Books) {
         let Some(child) = self.children.get_mut(&run) else { return };
         // `serving` checks the children that may run twice.
-        if child.is_steady() && !child.continues() && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
+        let is_checked = child.is_steady() && !child.continues() && !child.is_in_group();
+        if is_checked && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
             books.interrupted.push((self.machine, child.path.clone()));
         }
         match order {
-            ToReaper::Stop { signal, .. } => child.stop(*signal, now()),
+            ToReaper::Stop { signal, grace } => child.stop(*signal, *grace, now()),
             ToReaper::Kill => child.kill(now() + self.hardware.kill_ms),
             ToReaper::Signal(_) | ToReaper::Extend(_) => {}
         }

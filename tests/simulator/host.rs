@@ -15,7 +15,7 @@ use pando_node::host::Host;
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
 use pando_node_guard::{BootTime, GuardLock, LOCK_FILE};
-use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine};
+use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine, Victims};
 use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::ids::SessionId;
 use tokio_util::sync::CancellationToken;
@@ -31,6 +31,8 @@ pub struct ProcessLink {
     /// The guard's end of its socket, until the machine has started the guard.
     pub guard_socket: Mutex<Option<OwnedFd>>,
     pub kills_guard: AtomicBool,
+    /// The children that the node kills in the place of its guard.
+    pub victims: Mutex<Vec<Victims>>,
     /// The guard and all children are gone.
     pub guard_ended: CancellationToken,
     pub sigterm: CancellationToken,
@@ -86,6 +88,11 @@ impl Machine for PlayedHost {
 impl GuardProcess for PlayedHost {
     fn kill(&mut self) {
         self.0.kills_guard.store(true, Ordering::Relaxed);
+    }
+
+    fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>> {
+        self.0.victims.lock().expect("a lock").push(victims);
+        Box::pin(async { Ok(()) })
     }
 
     fn ended(self: Box<Self>) -> BoxFuture<'static, ()> {

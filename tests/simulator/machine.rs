@@ -13,9 +13,11 @@ use pando_protocol::ids::NodeName;
 use tokio::task::JoinHandle;
 
 use crate::books::Books;
+use crate::durable::Image;
 use crate::guard::Guard;
 use crate::host::{PlayedHost, ProcessLink};
 use crate::network::{self, address};
+use crate::parts::Part;
 use crate::process::Process;
 use crate::schedule::{Hardware, Setup};
 use crate::surroundings::{now, shared, trace, violate};
@@ -25,10 +27,9 @@ use crate::{c_library, obituaries};
 pub const FIRST_WALL_MS: u64 = 1_893_456_000_000;
 /// The service manager waits this long before it starts a node again.
 const RESTART_MS: u64 = 100;
-/// A node that wakes up after its lease must kill a hung guard within this many milliseconds. Its timers stand still
-/// during the sleep, so it may notice only at its next beat. It then waits for 100 ms, in ten steps that may each be a
-/// millisecond late.
-const HUNG_GUARD_MS: u64 = 200 + 115;
+/// A node that wakes up after its lease must kill the children of a hung guard within a beat and this many
+/// milliseconds. Its timers stand still during the sleep, so it may notice only at its next beat.
+const HUNG_GUARD_MS: u64 = 115;
 
 /// What the current faults do to a machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,6 +39,8 @@ pub struct Condition {
     pub is_guard_paused: bool,
     pub is_suspended: bool,
     pub wall_ahead_ms: u64,
+    /// The node runs only once in this many milliseconds. It is 0 if the node is not starved.
+    pub starved_ms: u64,
 }
 
 pub struct Machine {
@@ -58,6 +61,9 @@ pub struct Machine {
     last_slept: Option<u64>,
     /// Whether its guard was paused when its last sleep ended, or just after that.
     woke_without_guard: bool,
+    /// Whether its node runs on a copy of another node's folder, and whether that node has exited.
+    is_twin: bool,
+    pub has_given_up: bool,
 }
 
 struct Node {
@@ -86,6 +92,7 @@ impl Machine {
             format!("--advertise={}", address(index)),
             format!("--voters={}", voters.join(",")),
             format!("--label=host={name}"),
+            format!("--network={}", if setup.has(Part::Wan) { "wan" } else { "lan" }),
             "--http=off".to_owned(),
         ];
         let config = Arguments::parse_from(flags).check().expect("correct flags");
@@ -105,6 +112,8 @@ impl Machine {
             next_start: 0,
             last_slept: None,
             woke_without_guard: false,
+            is_twin: false,
+            has_given_up: false,
         }
     }
 
@@ -122,16 +131,21 @@ impl Machine {
         self.control().is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
     }
 
-    /// Whether its node runs and has not been told to go.
+    /// Whether its node runs at full speed, and has not been told to go.
     pub fn is_active(&self) -> bool {
-        let Condition { is_paused, is_suspended, .. } = self.condition;
-        self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some() && !is_paused && !is_suspended
+        let runs = self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some();
+        runs && !self.is_held_up() && !self.condition.is_suspended
+    }
+
+    fn is_held_up(&self) -> bool {
+        self.condition.is_paused || self.condition.starved_ms > 0
     }
 
     /// Whether the machine sleeps, or has woken up so recently that its guard may not have killed anything yet. If
     /// that guard hangs, the node must first wait for it.
     pub fn has_just_slept(&self) -> bool {
-        let late = self.hardware.guard_late_ms + if self.woke_without_guard { HUNG_GUARD_MS } else { 0 };
+        let by_node = self.config.times.beat.as_millis() as u64 + HUNG_GUARD_MS;
+        let late = self.hardware.guard_late_ms + if self.woke_without_guard { by_node } else { 0 };
         self.last_slept.is_some_and(|at| now() <= at + late + self.hardware.kill_ms + 3)
     }
 
@@ -154,9 +168,35 @@ impl Machine {
     }
 
     pub fn lose_power(&mut self) {
+        let left = self.image();
         self.kill_node();
         (self.guard, self.last_words, self.link) = (None, None, Arc::default());
         self.boots += 1;
+        left.put_into(&self.config.data);
+    }
+
+    /// What is synced of its data folder.
+    pub fn image(&self) -> Image {
+        Image::of(&self.config.data)
+    }
+
+    /// Puts an old copy into the data folder of a machine without power, and runs `pando-node skip-numbers`.
+    pub fn restore_folder(&mut self, copy: &Image) {
+        copy.put_into(&self.config.data);
+        shared().current = self.index;
+        let data = self.config.data.clone();
+        let process = Process::new();
+        let skipping = process.spawn(async move { pando_node::number_floor::record(&data).await });
+        process.result(skipping).expect("no panic").expect("the numbers can be skipped");
+    }
+
+    /// Restarts the machine with the name and a copy of the data folder of another one.
+    pub fn become_twin_of(&mut self, original: &Self) {
+        self.lose_power();
+        original.image().put_into(&self.config.data);
+        let Config { name, identity, joins, .. } = original.config.clone();
+        self.config = Config { name, identity, joins, ..self.config.clone() };
+        self.is_twin = true;
     }
 
     pub fn wipe(&mut self) {
@@ -205,7 +245,7 @@ impl Machine {
     fn run_node(&mut self, passed: u64) {
         let Some(node) = &mut self.node else { return };
         node.behind += passed;
-        if !self.condition.is_paused {
+        if !self.condition.is_paused && node.behind >= self.condition.starved_ms {
             node.process.run(std::mem::take(&mut node.behind));
         }
         let Some(Node { main, process, may_end, .. }) = self.node.take_if(|node| node.main.is_finished()) else {
@@ -213,7 +253,8 @@ impl Machine {
         };
         let why = process.result(main).and_then(Result::err).map(|error| format!("{error:#}"));
         trace(format!("n{}: the node exits", self.index + 1));
-        if !may_end {
+        self.has_given_up = self.is_twin;
+        if !may_end && !self.is_twin {
             violate("nodes end only if they are told to", format!("n{} exits: {why:?}", self.index + 1));
         }
         self.kill_node();
@@ -223,13 +264,15 @@ impl Machine {
         if let Some(socket) = self.link.guard_socket.lock().expect("a lock").take() {
             self.guard = Some(Guard::new(self.index, self.hardware, socket));
         }
+        let is_node_well = self.node.is_some() && !self.is_held_up();
         if let Some(guard) = &mut self.guard {
+            self.link.victims.lock().expect("a lock").drain(..).for_each(|victims| guard.kill_below(&victims));
             let clock = PlayedHost(self.link.clone()).now();
             if self.link.kills_guard.swap(false, Ordering::Relaxed) {
                 guard.kill();
                 self.node.iter_mut().for_each(|node| node.may_end |= guard.may_be_killed(clock));
             }
-            guard.is_paused = self.condition.is_guard_paused && self.node.is_some() && !self.condition.is_paused;
+            guard.is_paused = self.condition.is_guard_paused && is_node_well;
             guard.step(clock, books);
         }
         if let Some(guard) = self.guard.take_if(|guard| guard.ended.is_some()) {

@@ -11,6 +11,7 @@ mod c_library;
 mod charges;
 mod children;
 mod clients;
+mod durable;
 mod guard;
 mod host;
 mod keys;
@@ -18,6 +19,7 @@ mod machine;
 mod mail;
 mod network;
 mod obituaries;
+mod parts;
 mod planned;
 mod process;
 mod random;
@@ -27,6 +29,7 @@ mod schedule;
 mod search;
 mod serving;
 mod sightings;
+mod starts;
 mod surroundings;
 mod world;
 
@@ -40,6 +43,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::prelude::*;
 
+use crate::parts::Part;
 use crate::schedule::{Fault, FaultKind, Setup};
 use crate::surroundings::shared;
 
@@ -50,11 +54,14 @@ struct Arguments {
     #[arg(long, value_parser = seeds)]
     seeds: Range<u64>,
     /// For how many simulated seconds faults happen.
-    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Also draws up to ten agents, a pool with slow starts that outlives leases, and long faults.
+    /// Runs only the basic trees on a cluster with one agent, and draws only short faults.
     #[arg(long)]
-    varied: bool,
+    plain: bool,
+    /// Uses these optional parts instead of those that the seed draws.
+    #[arg(long, value_delimiter = ',', value_name = "PART", conflicts_with = "plain")]
+    parts: Vec<Part>,
     /// Uses these faults instead of those that the seed draws.
     #[arg(long, num_args = 0.., value_name = "FAULT")]
     faults: Option<Vec<Fault>>,
@@ -73,6 +80,18 @@ struct Arguments {
     /// Runs the first seed in this process, with its data in this folder.
     #[arg(long, hide = true)]
     run_in: Option<PathBuf>,
+}
+
+impl Arguments {
+    fn setup(&self, seed: u64) -> Setup {
+        Setup::of(seed, self.plain, &self.parts)
+    }
+
+    /// The flags that decide the setup together with the seed.
+    fn setup_flags(&self) -> Vec<String> {
+        let parts = self.parts.iter().map(|part| format!("--parts={}", part.name()));
+        parts.chain(self.plain.then(|| "--plain".into())).collect()
+    }
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -102,9 +121,9 @@ fn main() -> ExitCode {
         let seed = arguments.seeds.start;
         world::run(
             seed,
-            Setup::of(seed, arguments.varied),
+            arguments.setup(seed),
             arguments.seconds,
-            &arguments.faults.unwrap_or_default(),
+            arguments.faults.as_deref().unwrap_or_default(),
             &folder,
         );
         let violation = shared().violation.take();

@@ -21,12 +21,19 @@ pub struct Safety {
     applied: BTreeMap<usize, LogId>,
     charges: Charges,
     mail: MailHistory,
+    /// Whether a disaster has broken the history, so that states are no longer compared.
+    has_broken_history: bool,
 }
 
 impl Safety {
     /// The newest state of any voter, with its index.
     pub fn newest(&self) -> Option<(u64, &Cluster)> {
         self.states.last_key_value().map(|(index, (_, cluster))| (*index, cluster))
+    }
+
+    /// Forgets all states, and from now on checks only what holds for the running children.
+    pub fn forget_history(&mut self) {
+        *self = Self { has_broken_history: true, ..Self::default() };
     }
 
     pub fn check(&mut self, machines: &[Machine], books: &mut Books) {
@@ -41,9 +48,13 @@ impl Safety {
             if published.panics > 0 {
                 violate("nothing panics", format!("the rules panicked on n{}", index + 1));
             }
-            self.compare(index, applied, &published.cluster, books);
+            if self.has_broken_history {
+                self.states.insert(applied.index, (applied, published.cluster.clone()));
+            } else {
+                self.compare(index, applied, &published.cluster, books);
+            }
         }
-        if let Some((_, newest)) = self.states.values().next_back() {
+        if let Some((_, newest)) = self.states.values().next_back().filter(|_| !self.has_broken_history) {
             books.has_keys =
                 newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
             books.new_crashes.drain(..).for_each(|crash| self.charges.check(crash, newest));

@@ -1,8 +1,10 @@
 //! What a seed decides before a run: the shape of the cluster and the list of faults.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::parts::{self, Part};
 use crate::random::Random;
 
 /// The latest end of a written fault, in milliseconds.
@@ -11,14 +13,18 @@ const LATEST_END_MS: u64 = 600_000;
 /// The longest fsync of a disk without a fault.
 pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
 
+/// With `--network wan`, leases and elections take this many times as long.
+pub const WAN_SCALE: u64 = 10;
+
 /// The rules of the last two releases.
 const RELEASED_RULES: [u32; 2] = [7, 6];
 
 /// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// Whether the seed also draws agents, long faults and a pool with `on_disconnect = "continue"`.
+    /// Whether the seed also draws agents, long faults and optional parts.
     pub is_varied: bool,
+    pub parts: BTreeSet<Part>,
     pub voters: usize,
     pub machines: Vec<Hardware>,
     /// The rules that the nodes know at first. Each gets the newest rules with its next start.
@@ -42,22 +48,30 @@ pub struct Hardware {
 }
 
 impl Setup {
-    pub fn of(seed: u64, is_varied: bool) -> Self {
+    /// If `parts` is empty, the seed chooses them.
+    pub fn of(seed: u64, is_plain: bool, parts: &[Part]) -> Self {
         let mut random = Random::new(seed, 2);
         let voters = random.pick(&[3, 3, 3, 5]);
         let machines = (0..=voters).map(|_| Hardware::draw(&mut random)).collect();
         let begins_older = random.percent(20);
         let log_bytes = random.pick(&[2 << 10, 64 << 20]);
         let first_rules = if begins_older { random.pick(&RELEASED_RULES) } else { pando_supervision::RULES };
-        let mut setup = Self { is_varied, voters, machines, first_rules, log_bytes, web_start_ms: 0 };
+        // Released rules break the promises that only varied runs check.
+        let is_varied = !is_plain && !(begins_older && parts.is_empty());
+        let mut setup =
+            Self { is_varied, parts: BTreeSet::new(), voters, machines, first_rules, log_bytes, web_start_ms: 0 };
         if is_varied {
             let further_agents = random.pick(&[0, 0, 0, 1, 1, 2, 4, 9]);
             setup.machines.extend((0..further_agents).map(|_| Hardware::draw(&mut random)));
             setup.web_start_ms = random.pick(&[0, 500, 4_000, 4_000]);
-            // Released rules break the promises that only such runs check.
             setup.first_rules = pando_supervision::RULES;
+            setup.parts = if parts.is_empty() { parts::draw(seed) } else { parts.iter().copied().collect() };
         }
         setup
+    }
+
+    pub fn has(&self, part: Part) -> bool {
+        self.parts.contains(&part)
     }
 }
 
@@ -123,9 +137,11 @@ pub enum FaultKind {
     Move,
     /// The machine reaches nobody for `value` milliseconds, then everybody for as long, and so on.
     Flap,
+    /// The node process gets a processor only once in `value` milliseconds.
+    Starve,
 }
 
-const KINDS: [(FaultKind, &str); 24] = [
+const KINDS: [(FaultKind, &str); 25] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -150,6 +166,7 @@ const KINDS: [(FaultKind, &str); 24] = [
     (FaultKind::Restart, "restart"),
     (FaultKind::Move, "move"),
     (FaultKind::Flap, "flap"),
+    (FaultKind::Starve, "starve"),
 ];
 
 /// The machines that a fault hits.
@@ -177,8 +194,9 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
     let mut random = Random::new(seed, 3);
     let machines = setup.machines.len() as u64;
     let end = seconds * 1_000;
+    let scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
     // Each seed uses only some kinds, so that rare combinations come up often.
-    let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || *kind != Flap);
+    let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
     let mut kinds: Vec<FaultKind> = known.filter(|_| random.percent(30)).collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
@@ -195,7 +213,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let at = if is_lasting { 0 } else { random.within(0..end * 3 / 4) };
         // A fault may end before an election, before the lease, around the end of the lease, or long after it.
         let (shortest, longest) = random.pick(&[(1, 300), (300, 1_700), (1_700, 3_000), (3_000, 6_000)]);
-        let lasts = if is_lasting { end } else { random.within(shortest..longest).min(end - at) };
+        let lasts = if is_lasting { end } else { (random.within(shortest..longest) * scale).min(end - at) };
         let lasts = if setup.is_varied && random.percent(30) { end - at } else { lasts };
         let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze);
         let target = match random.within(0..10) {
@@ -213,6 +231,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
             Large => random.pick(&[200, 1_000]),
             Update => random.pick(&[1, 2]),
             Flap => random.pick(&[400, 2_500, 6_500]),
+            Starve => random.pick(&[20, 100, 400]),
             _ => 0,
         };
         faults.push(Fault { at, lasts, kind, target, value });
@@ -282,7 +301,7 @@ impl FaultKind {
             Self::Cut | Self::OneWay | Self::Loss => 100,
             Self::Large => 1_000,
             Self::Update => 3,
-            Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap => 1_000_000,
+            Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap | Self::Starve => 1_000_000,
             _ => 0,
         }
     }

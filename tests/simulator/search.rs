@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::Arguments;
-use crate::schedule::{self, Fault, Setup};
+use crate::schedule::{self, Fault};
 use crate::sightings::{self, SITUATIONS};
 
 /// A run that has used this many seconds of processor time counts as a livelock.
@@ -46,9 +46,9 @@ struct Totals {
 pub fn run(arguments: &Arguments) -> ExitCode {
     crate::c_library::end_with_closed_output();
     let needed = arguments.faults.iter().flatten().map(Fault::needed_machines).max();
-    let is_too_small = |seed: &u64| Some(Setup::of(*seed, arguments.varied).machines.len()) < needed;
+    let is_too_small = |seed: &u64| Some(arguments.setup(*seed).machines.len()) < needed;
     if let Some(seed) = arguments.seeds.clone().take(CHECKED_SEEDS).find(is_too_small) {
-        let nodes = Setup::of(seed, arguments.varied).machines.len();
+        let nodes = arguments.setup(seed).machines.len();
         eprintln!("error: a fault names a node that seed {seed} does not have; use n1 to n{nodes}, or another seed");
         return ExitCode::from(2);
     }
@@ -94,7 +94,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     let seconds = arguments.seconds;
-    let draw = || schedule::draw(seed, &Setup::of(seed, arguments.varied), seconds, &arguments.kinds);
+    let draw = || schedule::draw(seed, &arguments.setup(seed), seconds, &arguments.kinds);
     let mut faults = arguments.faults.clone().unwrap_or_else(draw);
     let outcome = run_once(arguments, seed, &faults, arguments.trace);
     let Some((promise, mut details)) = outcome.violation.clone() else { return outcome };
@@ -110,10 +110,10 @@ fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     }
     faults.sort_by_key(|fault| fault.at);
     let faults: String = faults.iter().map(|fault| format!(" {fault}")).collect();
-    let varied = if arguments.varied { " --varied" } else { "" };
+    let setup: String = arguments.setup_flags().iter().map(|flag| format!(" {flag}")).collect();
     println!(
         "seed {seed} breaks \"{promise}\": {details}\n  \
-         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds}{varied} --trace --faults{faults}"
+         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds}{setup} --trace --faults{faults}"
     );
     outcome
 }
@@ -129,7 +129,7 @@ fn run_once(arguments: &Arguments, seed: u64, faults: &[Fault], prints_trace: bo
         .arg(std::env::current_exe().expect("the path of this program"))
         .args(["--seeds", &seed.to_string(), "--seconds", &arguments.seconds.to_string(), "--run-in"])
         .arg(folder.path())
-        .args(arguments.varied.then_some("--varied"))
+        .args(arguments.setup_flags())
         .args(prints_trace.then_some("--trace"))
         .arg("--faults")
         .args(faults)

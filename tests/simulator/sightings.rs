@@ -12,12 +12,14 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 /// The name of each situation, and the beginning of the log line that shows it.
-pub const SITUATIONS: [(&str, &str); 8] = [
+pub const SITUATIONS: [(&str, &str); 10] = [
     ("takeover", "taking over"),
     ("obituary", "obituary"),
     ("expired lease", "silent beyond its lease"),
     ("fence", "no beat was answered in time"),
-    ("hung guard", "the guard is killed"),
+    ("late guard", "the guard is late"),
+    ("given back", "this node cannot start a child in time"),
+    ("twin", "no session is granted"),
     ("snapshot", "replaced the state with a snapshot"),
     ("member change", "the membership is changed"),
     ("replaced voter", "a member that lost its data is replaced"),

@@ -25,6 +25,8 @@ pub struct Shared {
     /// Sums up every packet and every event. Two runs of one seed must agree on it.
     pub digest: DefaultHasher,
     pub prints_trace: bool,
+    /// How many times as long leases and elections take as with `--network lan`.
+    pub scale: u64,
     /// The first broken promise, as its name and the details.
     pub violation: Option<(&'static str, String)>,
 }
@@ -46,6 +48,7 @@ pub fn shared() -> MutexGuard<'static, Shared> {
             random: Random::new(0, 0),
             digest: DefaultHasher::new(),
             prints_trace: false,
+            scale: 1,
             violation: None,
         })
     });
@@ -55,6 +58,11 @@ pub fn shared() -> MutexGuard<'static, Shared> {
 /// The global time in milliseconds.
 pub fn now() -> u64 {
     shared().now
+}
+
+/// A time that depends on leases or elections, for the network of this run.
+pub fn scaled(milliseconds: u64) -> u64 {
+    milliseconds * shared().scale
 }
 
 /// Adds an event to the trace.

@@ -1,5 +1,8 @@
 //! One run: starts a cluster, applies the faults of a schedule, heals everything and waits until all is well.
 
+mod disasters;
+
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,21 +12,26 @@ use pando_protocol::client::identity::Role;
 
 use crate::availability::Availability;
 use crate::books::Books;
-use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN, WEB_WORKERS};
+use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN};
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
+use crate::parts::{KEPT, PATIENCE_MS, Part, WEB_WORKERS};
 use crate::random::Random;
 use crate::requests::Requests;
 use crate::safety::Safety;
-use crate::schedule::{Fault, FaultKind, Setup, Target};
+use crate::schedule::{Fault, FaultKind, Setup, Target, WAN_SCALE};
 use crate::serving::Serving;
-use crate::surroundings::{Played, PlayedDisk, now, shared, trace, violate};
+use crate::starts::Starts;
+use crate::surroundings::{Played, PlayedDisk, now, scaled, shared, trace, violate};
 use crate::{c_library, mail, planned};
 
 /// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
 const RECOVERY_MS: u64 = 15_000;
 /// A client sends a message this often while the faults last.
 const SEND_EVERY_MS: u64 = 150;
+
+/// The starts of children are checked this often.
+const STARTS_EVERY_MS: u64 = 10;
 
 /// What a run waits for while no fault is in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +53,12 @@ struct World {
     availability: Availability,
     requests: Requests,
     serving: Serving,
+    starts: Starts,
+    /// Whether a machine has lost the proof that its children have ended, which `"keep"` needs.
+    may_lose_kept_child: bool,
+    has_disaster: bool,
+    /// The cluster time at which the last pause of a message ends.
+    longest_pause: Cell<Duration>,
     /// The faults in effect: the end, the fault and the machine of each.
     active: Vec<(u64, Fault, usize)>,
 }
@@ -56,6 +70,7 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
     world.clients.apply_specs(&world.setup, seconds);
     world.run_until_well(Phase::Starting);
     world.availability.forget_the_past();
+    let copies = Vec::from_iter(world.machines.iter().map(Machine::image));
     let (began, mut random) = (now(), Random::new(seed, 5));
     let end = faults.iter().map(|fault| fault.at + fault.lasts).fold(seconds * 1_000, u64::max);
     for time in (0..=end).take_while(|_| shared().violation.is_none()) {
@@ -80,6 +95,9 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
     }
     trace("all faults have ended");
     world.run_until_well(Phase::Recovering);
+    if shared().violation.is_none() {
+        world.play_disaster(&copies);
+    }
     // Nodes have nothing to say at their end, and the process exits next.
     std::mem::forget(world);
 }
@@ -90,6 +108,7 @@ impl World {
         c_library::set_wall_clock(FIRST_WALL_MS);
         pando_node_host::simulated::install(&Played);
         shared().random = Random::new(seed, 4);
+        shared().scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
         let nodes = setup.machines.len();
         trace(format!("{setup:?}"));
         let authority = Authority::create_or_load(&folder.join("ca"), "simulated").expect("a CA");
@@ -106,6 +125,10 @@ impl World {
             availability: Availability::new(nodes),
             requests: Requests::new(nodes),
             serving: Serving::default(),
+            starts: Starts::default(),
+            may_lose_kept_child: false,
+            has_disaster: false,
+            longest_pause: Cell::default(),
             active: Vec::new(),
             setup,
         };
@@ -127,7 +150,7 @@ impl World {
         c_library::set_wall_clock(FIRST_WALL_MS + now());
         self.clients.step(&mut self.books);
         self.safety.check(&self.machines, &mut self.books);
-        let Some((applied, cluster)) = self.safety.newest() else { return };
+        let Some((applied, cluster)) = self.safety.newest().filter(|_| !self.has_disaster) else { return };
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
             self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
         }
@@ -136,21 +159,24 @@ impl World {
         if self.setup.is_varied {
             self.requests.check(&self.machines, &self.availability, cluster, &self.books);
             self.serving.check(&self.machines, &self.availability, cluster);
+            if is_sending && now().is_multiple_of(STARTS_EVERY_MS) {
+                self.starts.check(&self.setup, &self.machines, &self.availability, cluster);
+            }
         }
     }
 
     fn run_until_well(&mut self, phase: Phase) {
         // The workers of a pool may have to start one after the other.
-        let deadline = now() + RECOVERY_MS + self.setup.web_start_ms * WEB_WORKERS as u64;
+        let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
+        let patience = if self.setup.has(Part::Patient) { PATIENCE_MS } else { 0 };
+        let mut deadline = now() + scaled(RECOVERY_MS) + starts + patience;
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
                 trace("all is well");
-                return self
-                    .safety
-                    .newest()
-                    .into_iter()
-                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
+                let state = self.safety.newest().filter(|_| !self.has_disaster);
+                return state.into_iter().for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
             };
+            deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + scaled(RECOVERY_MS)));
             if now() >= deadline {
                 violate("the cluster recovers", missing);
             }
@@ -158,12 +184,31 @@ impl World {
         }
     }
 
+    /// When the last message that was lost in a trial may be tried again, if any waits for that.
+    fn end_of_pauses(&self) -> Option<u64> {
+        let (_, cluster) = self.safety.newest()?;
+        let pauses = cluster.mail.values().flat_map(|mailbox| {
+            let was_tried = |number: &u64| {
+                let record = mailbox.messages.get(*number).and_then(|message| message.failure_record.as_ref());
+                record.is_some_and(|record| record.node_losses >= mailbox.spec.max_node_losses)
+            };
+            mailbox.queues.delayed.iter().filter(move |(_, number)| was_tried(number)).map(|(until, _)| *until)
+        });
+        // Cluster time stands still in an idle cluster, so each pause counts only when it is first seen.
+        let end = pauses.max().filter(|end| self.longest_pause.replace(*end) != *end)?;
+        Some(now() + end.saturating_sub(cluster.head.now).as_millis() as u64)
+    }
+
     fn what_is_missing(&self, phase: Phase) -> Option<String> {
         let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
         let children =
             self.machines.iter().flat_map(|machine| &machine.guard).flat_map(|guard| guard.children.values());
         let (steady, ending): (Vec<_>, Vec<_>) = children.partition(|child| child.serves(now()));
-        let wanted = STEADY_CHILDREN + if self.setup.is_varied { WEB_WORKERS } else { 0 };
+        let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(self.machines.len())).sum();
+        let is_kept_lost = self.may_lose_kept_child
+            && steady.iter().all(|child| child.path != KEPT)
+            && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
+        let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost);
         let up = cluster.nodes.values().filter(|node| node.current.is_some()).count();
         let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
         let is_current = |machine: &&Machine| {
@@ -203,6 +248,8 @@ impl World {
         };
         for index in targets {
             trace(format!("FAULT {fault} hits n{}", index + 1));
+            self.starts.note_fault(index);
+            self.may_lose_kept_child |= matches!(fault.kind, FaultKind::Power | FaultKind::Wipe);
             let machine = &mut self.machines[index];
             match fault.kind {
                 FaultKind::Kill => machine.kill_node(),
@@ -211,7 +258,10 @@ impl World {
                 FaultKind::Wipe => machine.wipe(),
                 FaultKind::Shutdown => machine.shut_down(),
                 FaultKind::Large => self.clients.send("large", fault.value as usize * 1_000, &mut self.books),
-                FaultKind::Drain => self.clients.drain(index, lasts),
+                FaultKind::Drain => {
+                    self.starts.excuse(index);
+                    self.clients.drain(index, lasts);
+                }
                 FaultKind::Promote => self.clients.promote(index, lasts),
                 FaultKind::Update => self.clients.deploy(Some(fault.at), fault.value - 1),
                 // Older rules would restart all servers at once.
@@ -248,6 +298,7 @@ impl World {
                     (condition.is_kept_down, shared.network.ports[index].is_down) = (true, true);
                 }
                 FaultKind::Pause => condition.is_paused = true,
+                FaultKind::Starve => condition.starved_ms = value,
                 FaultKind::PauseGuard => condition.is_guard_paused = true,
                 FaultKind::Suspend => (condition.is_suspended, shared.network.ports[index].is_down) = (true, true),
                 FaultKind::Isolate => shared.network.ports[index].is_down = true,

@@ -2,6 +2,7 @@
 
 mod access;
 mod amount;
+mod avoided_nodes;
 mod backups;
 mod busy_clusters;
 mod cases;

@@ -31,7 +31,8 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 15] = [
+const STORIES: [(&str, Story); 16] = [
+    ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),

@@ -144,6 +144,7 @@ fn node(deliveries: u32) -> Node {
         drained: false,
         enforces: None,
         losses: 0,
+        penalty: None,
     }
 }
 

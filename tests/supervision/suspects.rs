@@ -71,7 +71,18 @@ fn rampage(world: &mut World, killers: &[&str], fuse: u64) {
 pub fn story() -> World {
     let mut world = world(3, permanent("a"), 2);
     (0..8).for_each(|_| _ = kill_its_node(&mut world, SECOND));
+    world.advance(SECOND * 3);
     world
+}
+
+#[test]
+fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
+    let mut world = world(3, permanent("a"), 0);
+    let lost = (0..8).map(|_| kill_its_node(&mut world, SECOND)).last().unwrap();
+    world.advance(SECOND * 2);
+    world.lose(if lost == "n1" { "n2" } else { "n1" });
+    world.advance(SECOND * 60);
+    assert!(quarantined(&world).is_empty() && world.is_ready(A));
 }
 
 #[test]

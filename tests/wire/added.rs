@@ -60,7 +60,7 @@ pub fn compare(golden: &mut Golden) {
     let file = ChildFile { to: text(), checksum: Checksum([7; 32]), mode: 0o755, url: Some(text()) };
     let fatal = FatalRun { node: "n1".parse().unwrap(), at: time * 2, ran: time, alone: true };
     let evidence = LossEvidence { runs: vec![fatal], trials: 2, is_convicted: false };
-    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into() };
+    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into(), verdict: None };
     let lines = [
         line(1, |of: Node| of.rules, 4),
         line(2, |of: ClusterRow| of.builds, vec![build]),
@@ -109,7 +109,8 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    let outages = [of_outages(golden), of_jobs(golden), of_keys(), of_deploys(golden)].concat();
+    let outages =
+        [of_outages(golden), of_jobs(golden), of_keys(), of_deploys(golden), of_suspect_nodes(golden)].concat();
     golden.bytes(
         "added",
         &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
@@ -219,6 +220,35 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(331, |of: Process| of.job, Some(Box::new(state))),
         line(333, |of: Process| of.passed_jobs, ["/t/j".parse().unwrap()].into()),
         line(332, |of: ScheduleId| of.is_of_job, true),
+    ]
+}
+
+fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::ids::{Incarnation, SessionId};
+    use pando_protocol::message::{Found, Query};
+    use pando_protocol::session::{LeaderWord, Observation};
+    use pando_protocol::view::AvoidedNode;
+    use pando_supervision::cluster::NodePenalty;
+    use pando_supervision::state::suspicion::PendingVerdict;
+    use pando_supervision::{Command, NumberFloor};
+
+    let at = Duration::from_millis(1_500);
+    let node = || "n1".parse::<NodeName>().unwrap();
+    let path = || "/t/a".parse::<Path>().unwrap();
+    let why = || String::from("text");
+    let floor = NumberFloor { incarnation: 300, message: 2 };
+    golden.values("SuspectCommands", &[Command::Penalize { node: node(), why: why() }, Command::SkipNumbers(floor)]);
+    golden.values("GivenBack", &[Observation::GivenBack { path: path(), incarnation: Incarnation(300), why: why() }]);
+    let lacks = LeaderWord::Lacks { session: SessionId(3), refused: 300, expected: 2 };
+    golden.values("TwinAndLacks", &[LeaderWord::Twin { why: why() }, lacks]);
+    let avoided = Found::AvoidedNodes(vec![AvoidedNode::new(node(), why(), 300)]);
+    golden.values("AvoidedNodes", &[(Query::AvoidedNodes, avoided)]);
+    let setbacks = Refusal { count: 2, at, why: why(), failing_for: Duration::ZERO };
+    let verdict = PendingVerdict { at, node: node(), messages: vec![(path(), 300)] };
+    vec![
+        line(450, |of: Node| of.penalty, Some(Box::new(NodePenalty { setbacks, losses: 3, awaits_return: true }))),
+        line(451, |of: LossWatch| of.verdict, Some(verdict)),
+        line(452, |of: Head| of.was_restored, true),
     ]
 }
 

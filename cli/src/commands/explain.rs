@@ -6,7 +6,7 @@ use clap::Args;
 use pando_protocol::cause::{Cause, CauseChain};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::safe_text::one_line;
-use pando_protocol::view::{Explanation, Kind, StartFailure, State, TreeRow};
+use pando_protocol::view::{AvoidedNode, Explanation, Kind, StartFailure, State, TreeRow};
 
 use crate::commands::node::start_failure;
 use crate::commands::tree::{mailbox_depth, state_name, verdict_name};
@@ -30,9 +30,14 @@ impl ExplainCommand {
     /// Prints the explanation.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
-        let read = with(target, async |connection| connection.explain(path, reading.freshness()).await).await?;
+        let (read, avoided) = with(target, async |connection| {
+            let read = connection.explain(path, reading.freshness()).await?;
+            Ok((read, connection.avoided_nodes(reading.freshness()).await?))
+        })
+        .await?;
+        let colour = output::wants_colour();
         match reading.output {
-            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Table => output::emit(&(render(&read.value, colour) + &avoided_by_all(&avoided, colour)))?,
             OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
@@ -130,6 +135,13 @@ fn lost_nodes(losses: &[(NodeName, u64)], colour: bool) -> String {
     let mut text = heading("nodes that were lost while it ran there", colour);
     text.push_str(&format!("  {}\n", each.join(", ")));
     text
+}
+
+fn avoided_by_all(nodes: &[AvoidedNode], colour: bool) -> String {
+    if nodes.is_empty() {
+        return String::new();
+    }
+    heading("nodes that get new children last", colour) + &super::node::describe_avoided(nodes, "  ")
 }
 
 fn refused_starts(failures: &[(NodeName, String)], avoided: &[StartFailure], colour: bool) -> String {

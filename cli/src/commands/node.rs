@@ -1,8 +1,12 @@
 //! `pando node`: the nodes of the cluster.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
+use pando_protocol::safe_text::one_line;
 use pando_protocol::session::NodeRole;
-use pando_protocol::view::{NodeRow, NodeState, StartFailure};
+use pando_protocol::view::{AvoidedNode, NodeRow, NodeState, StartFailure};
+use serde::Serialize;
 
 use crate::connection::{Reading, with};
 use crate::context::Target;
@@ -44,21 +48,60 @@ enum NodeSubcommand {
 impl NodeCommand {
     /// Does what was asked of the nodes.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let render = if matches!(self.subcommand, NodeSubcommand::Limits { .. }) { limits::render } else { render };
-        let reading = match self.subcommand {
-            NodeSubcommand::Ls { reading } | NodeSubcommand::Limits { reading } => reading,
-            NodeSubcommand::Drain(drain) => return drain.run(target).await,
-            NodeSubcommand::Undrain(undrain) => return undrain.run(target).await,
-            NodeSubcommand::Upgrade(upgrade) => return upgrade.run(target).await,
-            NodeSubcommand::Remove(remove) => return remove.run(target).await,
-        };
-        let read = with(target, async |connection| connection.nodes(reading.freshness()).await).await?;
-        match reading.output {
-            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-            OutputFormat::Json => output::emit_json(&read.value)?,
+        match self.subcommand {
+            NodeSubcommand::Ls { reading } => list(target, reading).await,
+            NodeSubcommand::Limits { reading } => list_limits(target, reading).await,
+            NodeSubcommand::Drain(drain) => drain.run(target).await,
+            NodeSubcommand::Undrain(undrain) => undrain.run(target).await,
+            NodeSubcommand::Upgrade(upgrade) => upgrade.run(target).await,
+            NodeSubcommand::Remove(remove) => remove.run(target).await,
         }
-        reading.judge(&read.view)
     }
+}
+
+/// One node in the JSON of `pando node ls`.
+#[derive(Serialize)]
+struct ListedNode<'a> {
+    #[serde(flatten)]
+    row: &'a NodeRow,
+    avoided: Option<&'a AvoidedNode>,
+}
+
+async fn list(target: &Target, reading: Reading) -> Result<(), Failure> {
+    let (read, avoided) = with(target, async |connection| {
+        let read = connection.nodes(reading.freshness()).await?;
+        Ok((read, connection.avoided_nodes(reading.freshness()).await?))
+    })
+    .await?;
+    match reading.output {
+        OutputFormat::Table => {
+            output::emit(&(render(&read.value, output::wants_colour()) + &describe_avoided(&avoided, "")))?;
+        }
+        OutputFormat::Json => {
+            let avoided: BTreeMap<_, _> = avoided.iter().map(|one| (&one.node, one)).collect();
+            let rows = read.value.iter().map(|row| ListedNode { row, avoided: avoided.get(&row.name).copied() });
+            output::emit_json(&Vec::from_iter(rows))?;
+        }
+    }
+    reading.judge(&read.view)
+}
+
+async fn list_limits(target: &Target, reading: Reading) -> Result<(), Failure> {
+    let read = with(target, async |connection| connection.nodes(reading.freshness()).await).await?;
+    match reading.output {
+        OutputFormat::Table => output::emit(&limits::render(&read.value, output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value)?,
+    }
+    reading.judge(&read.view)
+}
+
+/// One line for each node that gets new children last, with the reason.
+pub fn describe_avoided(nodes: &[AvoidedNode], indent: &str) -> String {
+    let describe = |AvoidedNode { node, why, avoided_for_ms, .. }: &AvoidedNode| {
+        let time = human::millis(*avoided_for_ms);
+        format!("{indent}{node} is avoided for another {time}, because {}\n", one_line(why))
+    };
+    nodes.iter().map(describe).collect()
 }
 
 /// The columns of a list of nodes.

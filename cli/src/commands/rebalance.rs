@@ -6,7 +6,7 @@ use clap::Args;
 use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 
-use crate::connection::{Reading, with};
+use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::waiting::WaitLimit;
@@ -36,14 +36,27 @@ impl RebalanceCommand {
             let read = connection.moves(MoveGoal::Rebalance(self.path)).await?;
             Reading::default().judge(&read.view)?;
             if read.value.is_empty() {
-                return output::emit("no move would spread the children better\n");
+                output::emit("no move would spread the children better\n")?;
+                return explain_avoided(connection).await;
             }
             if self.dry_run {
-                return output::emit(&moving::render(&read.value));
+                output::emit(&moving::render(&read.value))?;
+                return explain_avoided(connection).await;
             }
             let count = moving::make(connection, &read.value, WaitLimit(self.timeout)).await?;
-            output::emit(&format!("made {}\n", human::count(count as u64, "move")))
+            output::emit(&format!("made {}\n", human::count(count as u64, "move")))?;
+            explain_avoided(connection).await
         })
         .await
     }
+}
+
+/// Says which nodes have got no children, because they are avoided.
+async fn explain_avoided(connection: &Connection) -> Result<(), Failure> {
+    let avoided = connection.avoided_nodes(Reading::default().freshness()).await?;
+    if avoided.is_empty() {
+        return Ok(());
+    }
+    let advice = "an avoided node gets no children: wait, or run `pando node undrain NODE` if it is well again\n";
+    output::emit(&(super::node::describe_avoided(&avoided, "") + advice))
 }

@@ -244,6 +244,7 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Usage(_)
             | Query::Where(_)
             | Query::Troubles
+            | Query::AvoidedNodes
             | Query::Jobs(_)
             | Query::Explain(_)
             | Query::History(_)

@@ -46,6 +46,7 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::Jobs(Some(path)) => {
             Found::Jobs(existing(cluster, &path, |cluster, path| Some(report::jobs(cluster, Some(path))))?)
         }
+        Query::AvoidedNodes => Found::AvoidedNodes(report::avoided_nodes(cluster)),
         Query::Roots => Found::Tree(report::roots(cluster)),
         Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
@@ -143,7 +144,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
-        Query::ClusterId | Query::Troubles | Query::AllTokens | Query::Revocations => false,
+        Query::ClusterId | Query::Troubles | Query::AllTokens | Query::Revocations | Query::AvoidedNodes => false,
     }
 }
 

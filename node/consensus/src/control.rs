@@ -4,6 +4,7 @@
 
 mod node_changes;
 mod published;
+mod twins;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use pando_node_host::builds::Builds;
 use pando_node_host::transport::detour::Detours;
+use pando_protocol::added::SKIPPED_NUMBERS;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{MemberChange, Write};
@@ -18,12 +20,13 @@ use pando_protocol::operation::Operation;
 use pando_protocol::service::RoutingTable;
 use pando_protocol::session::{Member, Members};
 use pando_protocol::view::{MemberRow, VoterRow};
-use pando_supervision::{Cluster, Command, Outcome};
+use pando_supervision::{Cluster, Command, NumberFloor, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 pub use self::node_changes::NodeChanges;
 pub use self::published::{EVENT_BACKLOG, EventFeed, Published};
+pub use self::twins::RefusedTwins;
 use crate::instruments::Instruments;
 use crate::storage::format::StoredMembership;
 pub use crate::storage::retention::OnDisk;
@@ -72,6 +75,10 @@ pub struct Control {
     pub builds: Builds,
     /// The routing table of the services. This voter updates it only while it leads.
     pub routes: watch::Sender<Arc<RoutingTable>>,
+    /// The second processes to which this voter has refused a session.
+    pub twins: RefusedTwins,
+    /// The numbers to which the cluster must skip, if this voter's data folder was restored from a copy.
+    pub floor: Option<NumberFloor>,
 }
 
 /// The other ends of a [`Control`]'s channels. The Raft tasks use them to receive requests and to publish their status.
@@ -318,6 +325,8 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
         | Command::RestartCountdowns
+        | Command::Penalize { .. }
+        | Command::SkipNumbers(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)
@@ -420,6 +429,8 @@ impl Control {
             on_disk: ends.on_disk.subscribe(),
             builds: Builds::default(),
             routes: watch::Sender::default(),
+            twins: RefusedTwins::default(),
+            floor: None,
         };
         (control, ends)
     }
@@ -488,6 +499,17 @@ impl Control {
     /// is still in the period of leadership with the number `epoch` (see [`Leadership::epoch`]).
     pub async fn submit_in(&self, epoch: u64, command: Command) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         self.send(command, Some(epoch)).await
+    }
+
+    /// Queues the command that skips to [`Self::floor`], if the state is below it and the rules allow that.
+    pub async fn skip_numbers(&self, epoch: u64) {
+        let is_due = |floor: &NumberFloor| {
+            let cluster = &self.published.borrow().cluster;
+            cluster.head.rules >= SKIPPED_NUMBERS.since && !floor.is_reached_by(cluster)
+        };
+        if let Some(floor) = self.floor.filter(is_due) {
+            drop(self.submit_in(epoch, Command::SkipNumbers(floor)).await);
+        }
     }
 
     /// Queues a client's write for the log, behind earlier writes, and returns the receiver of its outcome.

@@ -9,6 +9,7 @@
 //! Troubles are not stored in the replicated log, because they matter most when that log is stalled.
 
 pub mod clocks;
+pub mod leader;
 pub mod local;
 pub mod ports;
 pub mod reporting;
@@ -49,11 +50,15 @@ pub enum TroubleKind {
     ServiceFull,
     /// The certificate of a node expires soon, or has expired.
     CertificateExpires,
+    /// A second process has asked for a session under the name of a running node.
+    TwinRefused,
+    /// A node of another cluster of the same name has tried to connect.
+    ForeignNode,
 }
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::SlowDisk,
         Self::LogStalled,
         Self::VoterBehind,
@@ -62,6 +67,8 @@ impl TroubleKind {
         Self::BrokenLink,
         Self::ServiceFull,
         Self::CertificateExpires,
+        Self::TwinRefused,
+        Self::ForeignNode,
     ];
 
     /// The kind of a trouble, or `None` if a node with a newer build has reported a kind that this build does not know.
@@ -80,6 +87,8 @@ impl TroubleKind {
             Self::BrokenLink => "broken_link",
             Self::ServiceFull => "service_full",
             Self::CertificateExpires => "certificate_expires",
+            Self::TwinRefused => "twin_refused",
+            Self::ForeignNode => "foreign_node",
         }
     }
 
@@ -93,6 +102,10 @@ impl TroubleKind {
             Self::BrokenLink => "repair the network between them; nodes need UDP in both directions",
             Self::ServiceFull => "give that node more memory or more open files, or spread the clients over more nodes",
             Self::CertificateExpires => "run `pando certs renew --ca DIR --nodes` on the computer that has the CA",
+            Self::TwinRefused => "stop the second process, and never start two nodes from one data folder",
+            Self::ForeignNode => {
+                "its cluster may run the same children; stop every node of the cluster that is outdated"
+            }
         }
     }
 }

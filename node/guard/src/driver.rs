@@ -32,6 +32,7 @@ const MESSAGES_PER_ROUND: usize = 32;
 const FIRST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000 };
 const LATER_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const SHORT_ROUNDS: u32 = 100;
+const NO_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// The guard's nice value. With a high priority, the guard kills the children on time when the lease runs out, even on
 /// a busy machine. Only a privileged guard can set this value.
 const NICENESS: i32 = -10;
@@ -60,6 +61,10 @@ pub struct Driver {
     /// The descriptors for each run's standard streams. They come with the start order, and wait here until the run's
     /// reaper is forked.
     outputs: BTreeMap<RunId, Vec<OwnedFd>>,
+    /// The start orders that wait, with their descriptors. A fork is slow on a busy machine, so each iteration of the
+    /// main loop makes only one, and the renewals and pings behind the others are answered first. The node sends only a
+    /// few starts at a time, which bounds this queue.
+    starts: VecDeque<(StartOrder, Vec<OwnedFd>)>,
     /// Messages for the node that are not sent yet. Each run causes only a few, so the number of runs bounds this
     /// queue.
     outgoing: VecDeque<Parcel>,
@@ -113,6 +118,7 @@ impl Driver {
             sockets: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             watched: BTreeMap::new(),
             outputs: BTreeMap::new(),
+            starts: VecDeque::new(),
             outgoing: VecDeque::new(),
             orphans: None,
             abandoned: Vec::new(),
@@ -131,6 +137,8 @@ impl Driver {
             changed.extend(self.reap());
             self.read_from_reapers(&changed);
             self.read_from_node();
+            self.send();
+            self.start_waiting(0);
             self.kill_orphans();
             self.step(GuardInput::Tick);
             self.send();
@@ -153,6 +161,7 @@ impl Driver {
             watched.push(PollFd::new(node, interest));
         }
         let pause = self.orphans.map(|rounds| if rounds < SHORT_ROUNDS { &FIRST_PAUSE } else { &LATER_PAUSE });
+        let pause = if self.starts.is_empty() { pause } else { Some(&NO_PAUSE) };
         // Errors are ignored. If `poll` is interrupted, the main loop just runs once more.
         let _ = poll(&mut watched, pause);
         if watched[0].revents().is_empty() {
@@ -240,6 +249,9 @@ impl Driver {
     }
 
     fn handle_node_message(&mut self, message: ToGuard, mut descriptors: Vec<OwnedFd>) {
+        if let ToGuard::Start(order) = message {
+            return self.starts.push_back((order, descriptors));
+        }
         match &message {
             ToGuard::Configure(configuration) => {
                 self.configuration = Some(configuration.clone());
@@ -247,12 +259,27 @@ impl Driver {
                     self.lock = Some(lock);
                 }
             }
-            ToGuard::Start(order) => {
-                self.outputs.insert(order.run, descriptors);
+            // An order for a run must not overtake the start of that run.
+            ToGuard::Stop { run, .. }
+            | ToGuard::Kill { run }
+            | ToGuard::Signal { run, .. }
+            | ToGuard::Extend { run, .. }
+            | ToGuard::Limit { run, .. } => {
+                if let Some(position) = self.starts.iter().position(|(order, _)| order.run == *run) {
+                    self.start_waiting(position);
+                }
             }
             _ => {}
         }
         self.step(GuardInput::Node(message));
+    }
+
+    /// Handles the start order at this position of the queue, if there is one.
+    fn start_waiting(&mut self, position: usize) {
+        if let Some((order, descriptors)) = self.starts.remove(position) {
+            self.outputs.insert(order.run, descriptors);
+            self.step(GuardInput::Node(ToGuard::Start(order)));
+        }
     }
 
     fn kill_orphans(&mut self) {
@@ -350,6 +377,7 @@ impl Driver {
             }),
             Fork::Child => reaper::run(&ReaperSetup {
                 order,
+                not_after: self.rules.latest_start(order),
                 socket: &theirs,
                 lock,
                 node: self.node_process.as_ref(),

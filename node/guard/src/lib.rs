@@ -13,7 +13,7 @@
 //! | The guard | Every reaper kills its tree. The node sees its socket close, sweeps for leftovers and exits. |
 //! | The node | Guard and reapers kill all children. When they are gone, the guard sends an *obituary* to a voter. |
 //! | Node, guard and reapers | The sentinel finds the remaining processes by their mark and kills them. |
-//! | The lease | The guard kills the children of the session, whatever the node does. |
+//! | The lease | The guard kills the children of the session, whatever the node does. If the guard is late, the node kills them. |
 //!
 //! The guard has one thread, and never blocks on the node or on a disk. `rules` makes its decisions, and `driver`
 //! carries them out. The guard never restarts a child.
@@ -35,6 +35,7 @@ pub mod cgroups;
 mod clock;
 mod confinement;
 pub mod container;
+mod descendants;
 mod driver;
 mod exec;
 pub mod journal;
@@ -57,6 +58,7 @@ pub mod tree;
 mod variable_file;
 
 pub use clock::BootTime;
+pub use descendants::kill_descendants;
 pub use lock::{GuardLock, LOCK_FILE, LockError};
 pub use marks::{MARK_VARIABLE, mark};
 pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObituary, deliver};

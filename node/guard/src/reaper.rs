@@ -25,6 +25,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
 
+use super::clock::BootTime;
 use super::exec::{ExecSetup, PreparedProgram};
 use super::messages::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
 use super::socket::{self, Parcel};
@@ -51,6 +52,9 @@ const SERVICE_STOP: Duration = Duration::from_secs(45);
 pub struct ReaperSetup<'a> {
     /// The order for the run.
     pub order: &'a StartOrder,
+    /// The end of the lease under which the guard has accepted the order. If the guard hung before it forked this
+    /// reaper, the node may have fenced the session meanwhile, and has then missed this run.
+    pub not_after: Option<BootTime>,
     /// The reaper's end of its socket.
     pub socket: &'a OwnedFd,
     /// The lock of the data folder. It stays held for as long as the reaper lives.
@@ -135,6 +139,9 @@ struct Reaper<'a> {
 
 impl<'a> Reaper<'a> {
     fn begin(setup: &ReaperSetup<'a>) -> Result<Self, String> {
+        if setup.not_after.is_some_and(|end| end <= BootTime::now()) {
+            return Err("the machine was too busy to start it within the lease".into());
+        }
         let program = PreparedProgram::prepare(setup.order, setup.output)?;
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))

@@ -224,6 +224,12 @@ impl GuardRules {
         fences.chain(runs.map(|(at, _)| at)).min()
     }
 
+    /// The time after which an accepted start order must no longer be carried out, if it needs a lease.
+    pub fn latest_start(&self, order: &StartOrder) -> Option<BootTime> {
+        let needs_lease = order.run.probe == 0 && order.outlives != Outlives::AndRestarts;
+        self.sessions.get(&order.session).filter(|_| needs_lease).map(|session| session.kill_at)
+    }
+
     fn handle_node_message(&mut self, now: BootTime, message: ToGuard) {
         match message {
             ToGuard::Configure(_) => self.notify_node(FromGuard::Configured),

@@ -104,7 +104,7 @@ fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
 
 /// Sends SIGKILL to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
 /// process that reuses the id.
-fn kill(process: &Stat) {
+pub(crate) fn kill(process: &Stat) {
     let Ok(pinned) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return };
     if matches!(Stat::of(process.pid), Ok(Some(now)) if now.started == process.started) {
         let _ = rustix::process::pidfd_send_signal(pinned, Signal::KILL);

@@ -80,6 +80,7 @@ impl Disk {
     /// Does one small file operation on another thread, and times it.
     pub async fn run<T: Send + 'static>(&self, step: impl FnOnce() -> T + Send + 'static) -> T {
         let delays = self.delays.clone();
+        let _simulated = self.simulated_operation();
         DiskThreads::Small.run(move || delays.time(step)).await
     }
 
@@ -88,7 +89,24 @@ impl Disk {
     pub async fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let file = FileReplacement::of(&self.folder.join(name));
         let delays = self.delays.clone();
+        let _simulated = self.simulated_operation();
         DiskThreads::Small.run(move || file.write_timed(&bytes, || delays.begin(), || delays.begin_sync())).await
+    }
+
+    /// A simulated disk takes its time before a step, and not within it. This measures that time.
+    fn simulated_operation(&self) -> Option<DiskOperation> {
+        crate::simulated::simulator().map(|_| self.operation())
+    }
+
+    /// For how long the oldest unfinished operation has been waiting for the disk.
+    pub fn hangs_for(&self) -> Duration {
+        self.delays.longest_running()
+    }
+
+    /// Waits while the file system is frozen.
+    pub async fn thawed(&self) {
+        let folder = self.folder.clone();
+        self.run(move || probe(&folder)).await;
     }
 
     /// Keeps [`Self::space`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.

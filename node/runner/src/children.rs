@@ -46,7 +46,7 @@ use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
-pub use self::machine::{GuardProcess, Machine, ThisMachine};
+pub use self::machine::{GuardProcess, Machine, StartedRun, ThisMachine, Victims};
 pub use self::notify::{MAX_EXTENSION, Notices};
 pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
 pub use self::proxy_header::ClientAddresses;
@@ -162,7 +162,7 @@ pub enum ChildrenError {
 #[derive(Debug, Clone)]
 pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
-    /// A separate queue for lease renewals, so that they overtake other orders. Behind thousands of starts, a renewal
+    /// A separate queue for lease renewals and fences, so that they overtake other orders. Behind thousands of starts, a renewal
     /// could wait until the lease has run out.
     renewals: mpsc::UnboundedSender<ChildOrder>,
     board: RunBoard,
@@ -214,7 +214,8 @@ impl Processes for ChildProcesses {
     }
 
     fn order(&self, order: ChildOrder) {
-        let queue = if matches!(order, ChildOrder::Renew(..)) { &self.renewals } else { &self.orders };
+        let queue =
+            if matches!(order, ChildOrder::Renew(..) | ChildOrder::Fence(_)) { &self.renewals } else { &self.orders };
         // Ignore a failed send. It means that the guard has died and all children were killed, so the order has nothing
         // to act on.
         _ = queue.send(order);

@@ -16,9 +16,8 @@ pub enum RunnerError {
         /// The sessions of this node that have no processes left, now that all children are gone.
         over: Vec<SessionId>,
     },
-    /// The guard hung, or did not kill the children when the lease ran out. The node has killed the guard, and all
-    /// children are gone.
-    #[error("{silence}, so the children on this node were not fenced: all of them were killed")]
+    /// The guard has hung for a long time. The node has killed the guard, and all children are gone.
+    #[error("{silence}, so the children on this node could no longer be supervised: all of them were killed")]
     GuardSilent {
         /// The failure of the guard.
         silence: Silence,
@@ -31,6 +30,16 @@ pub enum RunnerError {
          them before you start this node again"
     )]
     NotCleanedUp(Silence),
+    /// This node is a voter, and another process runs under its name. Both would vote.
+    #[error("this voter stops, because {0}. A copy of a voter's data folder must never run beside the original")]
+    Twin(String),
+    /// The cluster has forgotten something that it had confirmed to this node.
+    #[error(
+        "the state of the cluster has gone back in time, because {0}. A voter was probably started from an old copy of \
+         its data folder. This node kills its children and must start again. Incarnation numbers may repeat until you \
+         stop the voters and run `pando-node skip-numbers` on each"
+    )]
+    WentBack(&'static str),
     /// The session could not be recorded on disk, which is required before any run starts under it.
     #[error("cannot write the session to {}: {}, then start the node again", .path.display(), remedy(.source))]
     Record {
@@ -46,7 +55,7 @@ impl RunnerError {
     pub fn known_over(&self) -> &[SessionId] {
         match self {
             Self::GuardLost { over } | Self::GuardSilent { over, .. } => over,
-            Self::NotCleanedUp(_) | Self::Record { .. } => &[],
+            Self::NotCleanedUp(_) | Self::Twin(_) | Self::WentBack(_) | Self::Record { .. } => &[],
         }
     }
 }
@@ -60,7 +69,4 @@ pub enum Silence {
     /// The guard has not answered for this long.
     #[error("the guard has not answered for {0:?}")]
     Unanswered(Duration),
-    /// The lease is over, and the guard did not report that it killed the children.
-    #[error("the guard did not confirm that it killed the children of an expired lease")]
-    Unfenced,
 }

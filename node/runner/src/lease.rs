@@ -11,10 +11,6 @@ use std::time::Duration;
 
 use pando_node_guard::{BootTime, FENCE_MARGIN};
 
-/// Shortly before a lease ends, the guard must kill the children and report that to the node. If that report is this
-/// late, the node treats the guard as hung. The value is the longest scheduling delay of the guard that Pando's
-/// guarantee against two copies of a child allows for.
-pub(crate) const FENCE_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The most unanswered requests for a lease renewal (beats) to remember. An answer to an older one would come too late
 /// to renew the lease.
 const MAX_UNANSWERED_BEATS: usize = 256;
@@ -34,8 +30,6 @@ pub struct Lease {
     answered: (u64, BootTime),
     /// The longest time that the lease has recently gone without a renewal, and when that was measured.
     peak_age: (Duration, BootTime),
-    /// When this node first noticed that the guard's deadline for killing the children ([`Self::kill_at`]) had passed.
-    kill_time_seen: Option<BootTime>,
 }
 
 /// The content of a beat, which is a request to renew the lease.
@@ -54,7 +48,7 @@ impl Lease {
     /// session.
     pub fn granted(length: Duration, asked: BootTime) -> Self {
         let peak_age = (Duration::ZERO, asked);
-        Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), peak_age, kill_time_seen: None }
+        Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), peak_age }
     }
 
     /// Records that a request to renew the lease (a beat) is sent at `now`, and returns its content.
@@ -119,24 +113,6 @@ impl Lease {
     pub fn kill_at(&self) -> BootTime {
         self.end().minus(FENCE_MARGIN)
     }
-
-    /// Whether the guard is overdue with its report that it killed the children. That is the case if the lease is over,
-    /// and `FENCE_REPORT_TIMEOUT` has passed since this node noticed that the kill was due. The timeout counts from
-    /// that moment because a node that was paused may not have read the report yet.
-    pub fn fence_is_missing(&mut self, now: BootTime) -> bool {
-        if now < self.kill_at() {
-            self.kill_time_seen = None;
-            return false;
-        }
-        let seen = *self.kill_time_seen.get_or_insert(now);
-        self.is_over(now) && now.since(seen) >= FENCE_REPORT_TIMEOUT
-    }
-
-    /// When the node must next check whether the guard has killed the children of an expiring lease in time. This is
-    /// the time at which that kill is due, or the end of the lease if the kill is due already.
-    pub fn next_check(&self, now: BootTime) -> BootTime {
-        if now < self.kill_at() { self.kill_at() } else { self.end() }
-    }
 }
 
 #[cfg(test)]
@@ -182,25 +158,5 @@ mod tests {
         assert_eq!((beats(200), beats(400), beats(2_100), beats(2_300)), (200, 200, 1_700, 1_700));
         assert!((3..=62).all(|second| beats(second * 1_000) == 1_700));
         assert_eq!(beats(63_000), 1_000);
-    }
-
-    #[test]
-    fn a_fence_is_missing_at_the_end_of_a_lease_whose_kill_time_was_seen() {
-        let mut lease = Lease::granted(LEASE, at(0));
-        assert_eq!(lease.next_check(at(0)), at(1_850));
-        assert!(!lease.fence_is_missing(at(1_850)));
-        assert_eq!(lease.next_check(at(1_850)), at(2_000));
-        assert!(!lease.fence_is_missing(at(1_999)) && lease.fence_is_missing(at(2_000)));
-    }
-
-    #[test]
-    fn a_node_that_slept_over_the_kill_time_misses_no_fence() {
-        let mut lease = Lease::granted(LEASE, at(0));
-        assert!(!lease.fence_is_missing(at(1_000)) && !lease.fence_is_missing(at(60_000)));
-        let mut renewed = Lease::granted(LEASE, at(0));
-        renewed.beat(at(1_840));
-        assert!(!renewed.fence_is_missing(at(1_860)));
-        renewed.answered(1);
-        assert!(!renewed.fence_is_missing(at(3_600)) && !renewed.fence_is_missing(at(3_840)), "it counts anew");
     }
 }

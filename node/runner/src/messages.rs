@@ -42,6 +42,10 @@ pub enum ChildOrder {
     Adapt(Incarnation, Arc<ProcessSpec>),
     /// Stops a run as its spec says: the stop signal, the grace period, then SIGKILL.
     Stop(Incarnation),
+    /// Cancels the start of a run, unless the guard has got the order. [`Observation::NeverStarted`] then follows.
+    Withdraw(Incarnation),
+    /// Kills processes without the guard, because it is late. The guard reports their end when it continues.
+    Fence(FenceScope),
     /// Sends SIGKILL to all processes of a run.
     Kill(Incarnation),
     /// Sends a signal to the main process of a run.
@@ -74,6 +78,15 @@ pub enum ChildOrder {
         /// Gets a reply when all runs and the guard are gone.
         reply: oneshot::Sender<()>,
     },
+}
+
+/// The runs that the node kills in the place of its guard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FenceScope {
+    /// All runs, except for those that have started and may outlive their session.
+    Session,
+    /// One run with `stop_after`.
+    Run(Incarnation),
 }
 
 /// A run to start.

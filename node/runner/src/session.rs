@@ -13,13 +13,15 @@
 //! | `acting`, `runs` | Starts and stops runs to match the desired state. |
 //! | `messages`, `outbox` | Sends beats and observations, and handles the messages of voters. |
 //! | `mail` | Passes deliveries to workers, and reports their results. |
-//! | `guard`, `guard_watch` | Handles the guard's messages, and notices a guard that hangs. |
+//! | `guard`, `guard_watch` | Handles the guard's messages, and stands in for a guard that is late. |
+//! | `giving_back` | Gives back the runs that this node cannot start in time. |
 //! | `over`, `surviving` | Ends a session, and carries surviving runs over to the next one. |
 //! | `leaving` | Shuts the node down in order. |
 //! | `handle` | Gives the rest of the node access to the runner. |
 
 mod acting;
 mod asking;
+mod giving_back;
 mod guard;
 mod guard_watch;
 mod handle;
@@ -44,7 +46,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::asking::PendingSession;
-use self::guard_watch::GuardWatch;
+use self::giving_back::GivenBack;
+use self::guard_watch::{GuardWatch, KILL_REPORT_TIMEOUT};
 use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
 use self::leaving::ShutdownProgress;
@@ -113,6 +116,10 @@ pub struct Runner<P: Processes> {
     /// The newest session that this node has ever used. Session ids only grow, so no process can have started under a
     /// higher id.
     newest_begun: Option<SessionId>,
+    /// Whether this process has begun that session, and not an earlier one.
+    has_begun: bool,
+    /// The version of the rules that the cluster follows. It is 0 until a leader has sent it.
+    rules: u32,
     /// The number of leases that this process has lost, by reason.
     losses: LeaseLosses,
     /// Whether the leader has renewed the lease since the node sent its last renewal request.
@@ -152,6 +159,9 @@ struct HeldSession {
     /// delivery that the node has received.
     last_holds: Option<RunnerWord>,
     leaving: Option<ShutdownProgress>,
+    given_back: GivenBack,
+    /// The voter whose newest list of runs is older than one that this node has acted on, and when that list arrived.
+    outdated: Option<(NodeName, BootTime)>,
 }
 
 impl HeldSession {
@@ -170,6 +180,8 @@ impl HeldSession {
             leader_timeout: (times.beat * UNANSWERED).min(times.lease / 4),
             last_holds: None,
             leaving: None,
+            given_back: GivenBack::default(),
+            outdated: None,
         }
     }
 }
@@ -234,6 +246,8 @@ impl<P: Processes> Runner<P> {
             left_under: None,
             refusal: None,
             newest_begun,
+            has_begun: false,
+            rules: 0,
             losses: LeaseLosses::default(),
             was_renewed: false,
         };
@@ -268,7 +282,7 @@ impl<P: Processes> Runner<P> {
             }
             // Check the guard and the lease before any action. If this process was paused, it resumes here, and its
             // session may be over.
-            if let Some(silence) = self.silence(&input) {
+            if let Some(silence) = self.watch_guard(&input) {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
             let checked_at = self.processes.now();
@@ -296,6 +310,7 @@ impl<P: Processes> Runner<P> {
             if Instant::now() >= beat_at {
                 beat_at = Instant::now() + self.times.beat;
                 self.beat();
+                self.give_back_late_runs();
                 self.publish_presence();
             }
             if self.presence.borrow().session != self.session() {
@@ -308,17 +323,20 @@ impl<P: Processes> Runner<P> {
     /// report, or to start a run.
     fn wake(&self, beat_at: Instant) -> Instant {
         let now = self.processes.now();
-        let SessionState::Held(session) = &self.state else {
-            let check = self.guard.next_check().map(|check| Instant::now() + check.since(now));
-            let restarts = self.survivors.runs.next_start(false).filter(|_| self.leaves_since.is_none());
-            return restarts.into_iter().chain(check).fold(beat_at, Instant::min);
+        let first_check = |runs: &SessionRuns, others: [Option<BootTime>; 2]| {
+            let overdue = runs.next_kill_time().map(|at| at.plus(KILL_REPORT_TIMEOUT));
+            let checks = others.into_iter().chain([self.guard.next_check(), overdue]).flatten();
+            checks.map(|check| Instant::now() + check.since(now)).fold(beat_at, Instant::min)
         };
-        let held = session.outbox.held_until();
-        let check = Instant::now() + held.into_iter().fold(session.lease.next_check(now), BootTime::min).since(now);
+        let SessionState::Held(session) = &self.state else {
+            let restarts = self.survivors.runs.next_start(false).filter(|_| self.leaves_since.is_none());
+            return restarts.into_iter().fold(first_check(&self.survivors.runs, [None, None]), Instant::min);
+        };
+        let check = first_check(&session.runs, [session.outbox.held_until(), Some(session.lease.end())]);
         // A node that shuts down starts no more runs.
         let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
         let starts = starts.filter(|_| self.record.is_saved());
-        starts.into_iter().fold(beat_at.min(check), Instant::min)
+        starts.into_iter().fold(check, Instant::min)
     }
 
     /// When the lease of the current session ends, if the runner has a session.

@@ -152,6 +152,8 @@ pub struct Voters {
     senders: watch::Receiver<VoterSenders>,
     directory: Option<Directory>,
     window: Option<u64>,
+    /// Whether this node takes part in Raft.
+    is_member: bool,
 }
 
 impl Voters {
@@ -165,7 +167,12 @@ impl Voters {
             unacknowledged: Arc::default(),
         };
         let senders = senders.into_iter().map(|(voter, messages)| (voter, sender(messages))).collect();
-        Self { senders: watch::channel(senders).1, directory: None, window: None }
+        Self { senders: watch::channel(senders).1, directory: None, window: None, is_member: false }
+    }
+
+    /// Whether this node takes part in Raft.
+    pub fn includes_this_node(&self) -> bool {
+        self.is_member
     }
 
     /// Limits the total bytes of the mailbox messages that this node has received but not finished. The node announces
@@ -246,6 +253,7 @@ pub fn connect(
     let _on_it = thread.enter();
     let (events, received_events) = mpsc::channel(EVENTS_WAITING);
     let (senders, known) = watch::channel(VoterSenders::new());
+    let is_member = own.is_some();
     let mut links = Links {
         own,
         build: build.clone(),
@@ -261,7 +269,7 @@ pub fn connect(
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     tasks.spawn(until_stopped(stop, links.run()));
-    (Voters { senders: known, directory: Some(directory.clone()), window: None }, received_events, tasks)
+    (Voters { senders: known, directory: Some(directory.clone()), window: None, is_member }, received_events, tasks)
 }
 
 /// Owns the task of each voter. Dropping this value ends all streams.

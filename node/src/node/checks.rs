@@ -18,7 +18,13 @@ pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHand
     let is_member = directory.knows(own);
     let has_joined = move || is_member || runner.presence().session.is_some();
     let all = futures_util::future::join4(
-        local::check(own.clone(), disk.clone(), resources.credentials.clone(), troubles.clone()),
+        local::check(
+            own.clone(),
+            disk.clone(),
+            resources.credentials.clone(),
+            peers.cluster_id_check().clone(),
+            troubles.clone(),
+        ),
         clocks::compare(own.clone(), control.clone(), has_joined, troubles.clone(), peers.clone(), directory.clone()),
         ports::check(own.clone(), control, is_used, troubles.clone(), peers.clone(), tuning.dial),
         reporting::report(own.clone(), troubles.clone(), peers.clone(), directory.clone()),

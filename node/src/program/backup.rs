@@ -3,20 +3,18 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use pando_node_api::encode_backup;
 use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
-use pando_node_consensus::storage::log::{LogOptions, LogStore};
-use pando_node_consensus::storage::snapshot::SnapshotStore;
-use pando_node_consensus::survivor::{SurvivingState, missing_file};
+use pando_node_consensus::survivor::missing_file;
 use pando_protocol::backup::BackupRecord;
 use pando_protocol::backup::writer::BackupWriter;
 use pando_protocol::files::Checksum;
-use pando_supervision::Cluster;
+
+use crate::stopped_voter::read_state;
 
 /// Saves a backup from the data folder of a stopped voter. It needs no cluster, and does not change the folder.
 #[derive(Debug, Parser)]
@@ -55,13 +53,7 @@ impl BackupArguments {
             data.display()
         );
         let mut writer = BackupWriter::create(file)?;
-        let scratch = tempfile::Builder::new()
-            .prefix(".pando-log-")
-            .permissions(PermissionsExt::from_mode(0o700))
-            .tempdir_in(target.unwrap_or_default())?;
-        let state = read_state(node, data, scratch.path())
-            .await
-            .with_context(|| format!("cannot read the copy of {} that was made for the backup", data.display()))?;
+        let state = read_state(node, data, &target.unwrap_or_default()).await?;
         let (in_use, mut written) = (state.cluster.files_in_use(), Ok(()));
         let files = encode_backup(state.cluster, folder.cluster.clone(), |record| {
             written = writer.add(&record);
@@ -82,25 +74,6 @@ impl BackupArguments {
         _ = writeln!(io::stdout(), "saved {name}: `pando cluster snapshot inspect {name}` shows what it contains");
         Ok(())
     }
-}
-
-/// Opening a log or a snapshot repairs what a crash has left, so this works on a copy in `scratch`.
-async fn read_state(node: &str, data: &Path, scratch: &Path) -> Result<SurvivingState> {
-    fs::create_dir(scratch.join("log"))?;
-    for entry in fs::read_dir(data.join("log"))? {
-        let entry = entry?;
-        let mut copy = fs::File::create(scratch.join("log").join(entry.file_name()))?;
-        io::copy(&mut fs::File::open(entry.path())?, &mut copy)?;
-    }
-    // The snapshot is only read. If there is none, the link leads nowhere and counts as missing.
-    std::os::unix::fs::symlink(std::path::absolute(data.join("snapshot"))?, scratch.join("snapshot"))?;
-    let (applied, cluster) = match SnapshotStore::open(scratch)?.current() {
-        Some(snapshot) => snapshot.read().map(|(header, cluster)| (header.applied, cluster))?,
-        None => (None, Cluster::default()),
-    };
-    let log = LogStore::open(&scratch.join("log"), &LogOptions::default())?;
-    log.ensure_follows(applied.map(|applied| applied.index))?;
-    SurvivingState::of(node, cluster, applied, log).await
 }
 
 fn read_file(data: &Path, file: Checksum) -> Option<Vec<u8>> {

@@ -71,6 +71,14 @@ impl Transition<'_> {
                 self.restart_countdowns();
                 Ok(Done::Ticked)
             }
+            Command::Penalize { node, why } => {
+                self.penalize(&node, &why);
+                Ok(Done::Ticked)
+            }
+            Command::SkipNumbers(floor) => {
+                self.skip_to(floor);
+                Ok(Done::Ticked)
+            }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
             Command::Identify(id) => {
                 self.cluster.records().head.cluster_id.get_or_insert(id);

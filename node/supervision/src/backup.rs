@@ -29,6 +29,7 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     change.work_off_agenda();
     (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
     (cluster.head.reply_bytes, cluster.head.leadership, cluster.head.cluster_id) = Default::default();
+    cluster.head.was_restored = false;
     cluster
 }
 

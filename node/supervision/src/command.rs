@@ -106,6 +106,24 @@ pub enum Command {
     /// The cluster's clock may jump at a change of leader, which could end a countdown too early. So a new leader
     /// proposes this before any other command, and no timer fires before it is applied.
     RestartCountdowns,
+    /// Counts a setback of a node that reports a trouble with its disk, so that placement avoids it.
+    Penalize {
+        /// The node.
+        node: NodeName,
+        /// The trouble, as a sentence without a full stop.
+        why: String,
+    },
+    /// Raises the counters after the data folders were restored from a copy. A repetition changes nothing.
+    SkipNumbers(NumberFloor),
+}
+
+/// Numbers above all that a cluster can have used before its data folders were restored from a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NumberFloor {
+    /// The lowest incarnation that the cluster may use from now on.
+    pub incarnation: u64,
+    /// The same for the numbers of messages.
+    pub message: u64,
 }
 
 /// The proof that the children of a session have stopped.

@@ -52,7 +52,9 @@ mod versions;
 
 pub use apply::{apply, next_deadline};
 pub use cluster::Cluster;
-pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, ReportedLeadership, Stamp};
+pub use command::{
+    Applied, Batch, Command, Done, EndProof, Event, EventKind, NumberFloor, Outcome, ReportedLeadership, Stamp,
+};
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 pub use state::cluster;

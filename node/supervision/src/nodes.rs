@@ -8,6 +8,7 @@ mod every_node;
 mod leadership;
 mod loss;
 pub(crate) mod moves;
+mod penalties;
 pub mod sessions;
 mod shutdown;
 mod stop_after;

@@ -1,5 +1,6 @@
 //! Read-only views of the state for users, such as the rows of `pando tree` and the text of `pando explain`.
 
+mod avoided;
 mod deploys;
 mod events;
 pub(crate) mod explain;
@@ -13,6 +14,7 @@ pub mod turns;
 pub mod views;
 pub(crate) mod waiting;
 
+pub use avoided::avoided_nodes;
 pub use deploys::{deployment, kept_spec};
 pub use explain::explain;
 pub use jobs::jobs;

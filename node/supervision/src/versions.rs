@@ -25,7 +25,7 @@ pub const RULES_6: u32 = 6;
 /// the handling of failed messages that `docs/failed-messages.md` describes.
 pub const RULES_7: u32 = 7;
 /// The version of the rules in which each change to a member, node, tree or mailbox automatically queues its follow-up
-/// work, such as placement or delivery. See `state/agenda.rs`.
+/// work, such as placement or delivery. See `state/agenda.rs`. It also avoids nodes that have had a setback.
 pub const RULES_8: u32 = 8;
 
 impl Cluster {
@@ -56,6 +56,8 @@ impl Command {
             Self::RestartCountdowns => Some(added::FRESH_COUNTDOWNS),
             Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
+            Self::Penalize { .. } => Some(added::SUSPECT_NODES),
+            Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),

@@ -219,6 +219,15 @@ pub enum Observation {
         /// How the check failed, as the rest of a sentence that begins with "the check". `None` if it passed.
         failure: Option<String>,
     },
+    /// The node could not start the run in time. It promises that it never has, and never will.
+    GivenBack {
+        /// The child.
+        path: Path,
+        /// The run.
+        incarnation: Incarnation,
+        /// What the start has waited for, such as "its disk hangs".
+        why: String,
+    },
 }
 
 /// One or more restarts of a child that a node made by itself while it was cut off from the cluster. The run keeps its
@@ -315,8 +324,24 @@ pub enum LeaderWord {
     Routing(Arc<RoutingTable>),
     /// Tells the node which version of the replicated state machine the cluster uses. The leader sends this before it
     /// delivers any mailbox messages ([`Self::Hands`]) under that version. Nodes that do not support version 7 never
-    /// get this.
+    /// get this. A node that supports version 8 also gets it on the stream of its session.
     Rules(u32),
+    /// The request for a session is refused, because another process keeps renewing a session of this node's name.
+    /// Nodes that do not support version 8 get [`Self::Refused`] instead.
+    Twin {
+        /// The reason, and what to do.
+        why: String,
+    },
+    /// A report was refused, because the cluster lacks an earlier one. Nodes that do not support version 8 never get
+    /// this.
+    Lacks {
+        /// The session.
+        session: SessionId,
+        /// The number of the refused report.
+        refused: u64,
+        /// The number of the first report that the cluster lacks.
+        expected: u64,
+    },
 }
 
 impl LeaderWord {

@@ -10,7 +10,8 @@ use crate::types::ids::NodeName;
 #[non_exhaustive]
 pub struct Trouble {
     /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
-    /// `certificate_expires`, `voter_silent`, `token_expires`, `target_overfull` or `keys_held`. Later versions may add kinds.
+    /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,
+    /// `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,
     /// The node that has the trouble.
     pub node: NodeName,

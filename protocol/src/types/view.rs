@@ -254,6 +254,25 @@ pub struct StartFailure {
     pub avoided_for_ms: u64,
 }
 
+/// A node that gets new children only if no healthy node can take them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AvoidedNode {
+    /// The node.
+    pub node: NodeName,
+    /// Its last setback, as a sentence without a full stop.
+    pub why: String,
+    /// For how many more milliseconds the node is avoided, unless it has another setback.
+    pub avoided_for_ms: u64,
+}
+
+impl AvoidedNode {
+    /// Describes a node that is avoided.
+    pub fn new(node: NodeName, why: String, avoided_for_ms: u64) -> Self {
+        Self { node, why, avoided_for_ms }
+    }
+}
+
 /// One node in `pando node ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]

@@ -75,6 +75,8 @@ fn kind(command: &Command) -> String {
         Command::EndSession { .. } => "end_session".into(),
         Command::Observe { observation, .. } => format!("observe/{}", observation_name(observation)),
         Command::RaiseRules(_) => "raise_rules".into(),
+        Command::Penalize { .. } => "penalize".into(),
+        Command::SkipNumbers(_) => "skip_numbers".into(),
         Command::RestartCountdowns => "restart_countdowns".into(),
         Command::Identify(_) => "identify".into(),
         Command::NodeKnows { .. } => "node knows".into(),

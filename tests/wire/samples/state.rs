@@ -118,6 +118,7 @@ fn head() -> Head {
         leadership: standing().into(),
         cluster_id: None,
         revoked: Default::default(),
+        was_restored: false,
     }
 }
 
@@ -360,6 +361,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         sessions: BTreeMap::from([(SessionId(3), session.clone())]),
         drained: true,
         enforces: None,
+        penalty: None,
         losses: 2,
     };
     vec![("n1".parse().unwrap(), node(NodeRole::Voter)), ("n2".parse().unwrap(), node(NodeRole::Agent))]

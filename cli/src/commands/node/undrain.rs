@@ -9,7 +9,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output;
 
-/// Lets a drained node take work again; children that have not left it yet stay, and none move back
+/// Lets a drained or avoided node take work again; children that have not left it yet stay, and none move back
 #[derive(Debug, Args)]
 pub struct Undrain {
     /// The node

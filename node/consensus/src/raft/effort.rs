@@ -43,6 +43,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let change = match command {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
+        Command::SkipNumbers(_) => return MOST,
         Command::SendDue { .. } => return MOST / 4,
         Command::Observe { observation: Observation::Settled(all), .. } => {
             let follow_ups =
@@ -53,6 +54,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
         | Command::RestartCountdowns
+        | Command::Penalize { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

@@ -211,6 +211,10 @@ impl Service {
             Request::Vote(ballot) => {
                 self.check(peer, ballot.vote.leader.node, to)?;
                 let response = self.raft.vote(self.vote_request(ballot).await?).await.map_err(io::Error::other)?;
+                debug_assert!(
+                    !response.vote_granted || self.log.synced_term() >= response.vote.leader_id.term,
+                    "a vote must be on disk before it is granted"
+                );
                 Ok(Answer::Vote(response.into()))
             }
             Request::PreVote(ballot) => {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES};
+use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, SUSPECT_NODES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -152,6 +152,8 @@ pub async fn serve_session(
         takes_changes,
         sent: None,
         sent_members: None,
+        sent_rules: None,
+        twin_since: None,
         rules: None,
         enforces: None,
         recorded: None,
@@ -178,6 +180,10 @@ struct SessionStream {
     /// The period of leadership (epoch) in which the node was last sent the list of Raft members, and the log index of
     /// that list.
     sent_members: Option<(u64, u64)>,
+    /// The period of leadership in which the node was last told the cluster's version of the rules, and that version.
+    sent_rules: Option<(u64, u32)>,
+    /// Since when the node's requests have been refused, because another process renews a session of its name.
+    twin_since: Option<Instant>,
     routes: RouteFeed,
     /// The newest version of the state machine's rules that the node knows. It is `None` until the node has reported
     /// it.
@@ -276,8 +282,9 @@ impl SessionStream {
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
-            let members = self.next_members();
-            for answer in members.into_iter().chain(answers.into_iter().flatten()).chain(self.next_routes()) {
+            let settings = [self.next_members(), self.next_rules()];
+            for answer in settings.into_iter().flatten().chain(answers.into_iter().flatten()).chain(self.next_routes())
+            {
                 if self.outgoing.send(answer).await.is_err() {
                     return;
                 }
@@ -384,10 +391,12 @@ impl SessionStream {
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
         match duplicates::of(&self.control, &self.lease_task, &request, since).await {
-            Duplicate::None => {}
+            Duplicate::None => self.twin_since = None,
             Duplicate::Perhaps => return None,
-            Duplicate::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
+            Duplicate::Lives(why) => return Some(self.refuse_twin(&request, why)),
         }
+        // This comes before the grant, so that no child starts with an old number.
+        self.control.skip_numbers(epoch).await;
         let in_force = self.control.published.borrow().cluster.head.rules;
         let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
             Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },
@@ -400,6 +409,31 @@ impl SessionStream {
         let reply = self.control.submit_in(epoch, command).await;
         self.under_way.push_back((ProposedMessage::Session { nonce }, reply));
         None
+    }
+
+    /// Refuses the request of a second process. At first that may be the node itself, whose last beats were delayed. So
+    /// it counts as a twin only once the other session has been renewed for a whole lease.
+    fn refuse_twin(&mut self, request: &SessionRequest, why: String) -> LeaderWord {
+        let is_certain = self.twin_since.get_or_insert_with(Instant::now).elapsed() >= self.lease_task.lease;
+        if is_certain {
+            self.control.twins.note(&self.node, &request.address, request.pid);
+        }
+        match is_certain && self.knows_suspect_nodes() {
+            true => LeaderWord::Twin { why },
+            false => LeaderWord::Refused { nonce: request.nonce, why },
+        }
+    }
+
+    fn knows_suspect_nodes(&self) -> bool {
+        self.rules >= Some(SUSPECT_NODES.since)
+    }
+
+    /// The message with the cluster's version of the rules, if this leader has not sent it yet. A node needs it before
+    /// it may give a run back.
+    fn next_rules(&mut self) -> Option<LeaderWord> {
+        let epoch = self.control.leader_epoch().filter(|_| self.knows_suspect_nodes())?;
+        let rules = self.control.published.borrow().cluster.head.rules;
+        (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
     }
 
     /// Records the `number` of a node's report, and returns whether the report must be proposed to Raft. A copy of a
@@ -489,9 +523,9 @@ impl SessionStream {
             }
             // The state machine has refused this report because an earlier one of the node is missing. Forget which
             // reports were proposed, so that they are not skipped as duplicates when the node repeats them in order.
-            (ProposedMessage::Observation { sequence, .. }, Err(Rejection::OutOfOrder { .. })) => {
+            (ProposedMessage::Observation { session, sequence, .. }, Err(Rejection::OutOfOrder { got, expected })) => {
                 self.failed(sequence);
-                [None, None]
+                [self.knows_suspect_nodes().then_some(LeaderWord::Lacks { session, refused: got, expected }), None]
             }
             // The state machine has rejected the node's report. Reports apply strictly in order, so propose a harmless
             // substitute under the same number to unblock the later ones.
@@ -586,6 +620,7 @@ fn in_place_of(observation: &Observation) -> Observation {
         | Observation::WorkerReady { path, .. }
         | Observation::Checked { path, .. }
         | Observation::Rechecked { path, .. }
+        | Observation::GivenBack { path, .. }
         | Observation::Stopping { path, .. } => {
             Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
         }

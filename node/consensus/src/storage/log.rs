@@ -35,6 +35,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -120,6 +121,8 @@ struct Shared {
     /// after its fsync.
     unsynced_budget: Arc<Semaphore>,
     most_unsynced: usize,
+    /// The term of the newest vote that is on disk.
+    synced_term: Arc<AtomicU64>,
     thread: DropOnDiskThread<StorageThread>,
 }
 
@@ -169,6 +172,7 @@ impl LogStore {
         let shared = Shared {
             folder: folder.into(),
             cuts,
+            synced_term: Arc::new(AtomicU64::new(state.positions.vote.map_or(0, |vote| vote.term))),
             state: Mutex::new(state),
             unsynced_budget: Arc::new(Semaphore::new(options.flush_queue_bytes)),
             most_unsynced: options.flush_queue_bytes,
@@ -187,6 +191,11 @@ impl LogStore {
     #[must_use]
     pub fn on(self, disk: Disk) -> Self {
         Self { disk, ..self }
+    }
+
+    /// The term of the newest vote that is on disk.
+    pub fn synced_term(&self) -> u64 {
+        self.shared.synced_term.load(Ordering::SeqCst)
     }
 
     /// The incomplete ends that were cut off when the log was opened. The list is empty if the log ended with a whole
@@ -405,7 +414,13 @@ impl RaftLogStorage<Types> for LogStore {
             let mut state = self.state();
             debug_assert!(state.positions.vote <= Some(vote), "a saved vote must never go back");
             state.positions.vote = Some(vote);
-            self.write(&mut state, LogChange::Vote(vote), |result| _ = answer.send(result));
+            let synced_term = self.shared.synced_term.clone();
+            self.write(&mut state, LogChange::Vote(vote), move |result| {
+                if result.is_ok() {
+                    synced_term.fetch_max(vote.term, Ordering::SeqCst);
+                }
+                _ = answer.send(result);
+            });
         }
         synced.await.map_err(io::Error::other)?
     }

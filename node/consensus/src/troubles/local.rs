@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use pando_node_host::disk::Disk;
-use pando_node_host::transport::Credentials;
+use pando_node_host::transport::{ClusterIdCheck, Credentials};
 use pando_protocol::ids::NodeName;
 use pando_protocol::{human, sentences};
 
@@ -14,9 +14,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// voter restarts, the indirect route may work a moment before the direct one, and that is no fault.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
-/// Checks every second for a slow disk, for voters that are reachable only through another voter, and for an expiring
-/// certificate. It records the findings in `troubles`, and never returns.
-pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, troubles: Troubles) {
+/// Checks every second for a slow disk, for voters that are reachable only through another voter, for an expiring
+/// certificate and for nodes of another cluster. It records the findings in `troubles`, and never returns.
+pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, ids: ClusterIdCheck, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let slow = disk.slowness().map(|time| {
@@ -32,5 +32,6 @@ pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, troubles
         let end = credentials.now().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1000;
         let warning = sentences::certificate_ends(&format!("the certificate of {own}"), end, human::now());
         troubles.set(TroubleKind::CertificateExpires, warning.map(|message| (own.clone(), message)));
+        troubles.set(TroubleKind::ForeignNode, ids.foreign_nodes());
     }
 }

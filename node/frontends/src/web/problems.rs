@@ -157,6 +157,8 @@ fn of_trouble(trouble: &Trouble, since: Option<u64>) -> ClusterProblem {
         Some(TroubleKind::CertificateExpires) => {
             (PageTone::Warning, format!("The certificate of {node} must be renewed"))
         }
+        Some(TroubleKind::TwinRefused) => (PageTone::Bad, format!("A second process has run as {node}")),
+        Some(TroubleKind::ForeignNode) => (PageTone::Bad, format!("Node {node} belongs to another cluster")),
         None if kind == "token_expires" => (PageTone::Warning, "A token expires soon".into()),
         None => (PageTone::Warning, format!("Node {node} is in trouble")),
     };

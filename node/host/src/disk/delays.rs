@@ -68,6 +68,10 @@ impl Delays {
         running.max(operations.finished.front().map(|(_, took)| *took)).unwrap_or_default()
     }
 
+    pub(super) fn longest_running(&self) -> Duration {
+        self.lock().running.first_key_value().map_or(Duration::ZERO, |(_, began)| began.elapsed())
+    }
+
     pub(super) fn slowness(&self) -> Option<Duration> {
         let stall = Some(self.longest()).filter(|longest| *longest >= STALL);
         let syncs = &self.lock().slow_syncs;

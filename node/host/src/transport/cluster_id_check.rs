@@ -4,6 +4,7 @@
 //! Each node describes itself in a [`Handshake`], which `id_exchange` sends to the peer. See `docs/design.md#cluster-ids`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ struct Shared {
     handshake: watch::Sender<Handshake>,
     /// Why this node must stop, once that is so.
     superseded: watch::Sender<Option<String>>,
+    /// Whether a whole backup was restored into this node's cluster.
+    was_restored: AtomicBool,
     others: Mutex<Others>,
 }
 
@@ -114,11 +117,20 @@ impl ClusterIdCheck {
 
     /// A message that names a recently refused node of another cluster, and says what to do.
     pub fn foreign_node(&self) -> Option<String> {
-        self.others()
-            .foreign
-            .values()
-            .find(|node| node.last_seen.elapsed() < FOREIGN_NODE_EXPIRY)
-            .map(|node| node.why.clone())
+        self.foreign_nodes().into_iter().next().map(|(_, why)| why)
+    }
+
+    /// The recently refused nodes of other clusters, each with such a message.
+    pub fn foreign_nodes(&self) -> Vec<(NodeName, String)> {
+        let others = self.others();
+        let recent = others.foreign.iter().filter(|(_, node)| node.last_seen.elapsed() < FOREIGN_NODE_EXPIRY);
+        recent.map(|(name, node)| (name.clone(), node.why.clone())).collect()
+    }
+
+    /// Notes that this node's cluster was restored from a backup. An operator has thus chosen it to replace another
+    /// one, so it never yields.
+    pub fn note_restore(&self) {
+        self.0.was_restored.store(true, Ordering::Relaxed);
     }
 
     /// Adds the likely cause to a refusal for lack of a leader.
@@ -157,7 +169,11 @@ impl ClusterIdCheck {
         let ConnectionEnds { own, peer, .. } = ends;
         let our_id = describe_id(ours.cluster);
         let their_id = describe_id(theirs.cluster);
-        match compare(ends, &ours, theirs) {
+        let verdict = match compare(ends, &ours, theirs) {
+            Verdict::Superseded if self.0.was_restored.load(Ordering::Relaxed) => Verdict::Foreign,
+            verdict => verdict,
+        };
+        match verdict {
             Verdict::Accept => {}
             Verdict::Adopt(id) => self.update(|handshake| _ = handshake.cluster.get_or_insert(id)),
             Verdict::Foreign => {

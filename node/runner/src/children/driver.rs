@@ -19,7 +19,7 @@ use super::preparing::{PreparedRun, PreparingRuns};
 use super::reloads::Reloads;
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError, GuardProcess};
-use crate::messages::{ChildEvent, ChildOrder, RunReport};
+use crate::messages::{ChildEvent, ChildOrder, FenceScope, RunReport};
 use crate::own_folder;
 use crate::worker::socket::SocketFolder;
 
@@ -58,6 +58,8 @@ pub struct ChildDriver {
     outbox: GuardQueue,
     configuration: Configuration,
     leaving: Vec<oneshot::Sender<()>>,
+    /// The fences that were ordered with the last input.
+    fences: Vec<FenceScope>,
     left: bool,
     killed_guard: bool,
 }
@@ -92,6 +94,7 @@ impl ChildDriver {
             outbox: GuardQueue::default(),
             configuration,
             leaving: Vec::new(),
+            fences: Vec::new(),
             left: false,
             killed_guard: false,
         };
@@ -158,6 +161,19 @@ impl ChildDriver {
             if let Some(ending) = self.take(input) {
                 return ending;
             }
+            while let Some(scope) = self.fences.pop() {
+                self.fence(scope).await;
+            }
+        }
+    }
+
+    /// Kills processes in the place of a late guard. Nothing else is handled meanwhile, so that no run of a later
+    /// session can be hit.
+    async fn fence(&mut self, scope: FenceScope) {
+        let Some(victims) = self.table.victims(scope) else { return };
+        if let Err(error) = self.guard.kill_below(victims).await {
+            tracing::error!(%error, "the node cannot find the children of its late guard, so it kills the guard");
+            self.handle_order(ChildOrder::KillGuard);
         }
     }
 
@@ -197,7 +213,8 @@ impl ChildDriver {
     }
 
     fn handle_order(&mut self, order: ChildOrder) {
-        let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
+        let is_new_here = matches!(&order, ChildOrder::Start(start) if !self.table.knows(&start.path));
+        let Some(order) = self.preparing.filter(order, is_new_here, &mut self.table.events) else { return };
         match order {
             ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
             ChildOrder::Adapt(incarnation, spec) => {
@@ -210,6 +227,8 @@ impl ChildDriver {
                 self.reloads.cancel(incarnation);
                 self.table.stop(incarnation, None, &mut self.outbox);
             }
+            ChildOrder::Withdraw(incarnation) => self.table.withdraw(incarnation, &mut self.outbox),
+            ChildOrder::Fence(scope) => self.fences.push(scope),
             ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
             ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
             ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),

@@ -1,7 +1,7 @@
 //! Queues the messages for the guard, and decides their order.
 //!
-//! Starts wait behind all other messages, and the guard gets only a few of them at a time. Each start costs the guard a
-//! fork, and a ping that waited behind hundreds of forks would make a busy guard look hung.
+//! Starts wait behind all other messages, and the guard gets only a few of them at a time. Hundreds of them would
+//! fill the guard's socket, and a renewal of the lease would have to wait behind them.
 //!
 //! It is safe for a message to overtake a queued start. Usually it concerns another run. If it ends the session, the
 //! guard refuses the start later. A stop or kill of the same run never overtakes, because [`GuardQueue::withdraw`]
@@ -16,9 +16,8 @@ use pando_protocol::ids::SessionId;
 
 /// The most start orders that the guard may have received but not answered. Further starts wait in this queue.
 ///
-/// The number is high enough to keep two cores busy. It must also be low, because the node pings the guard to check
-/// that it works, and a ping waits behind these starts. Even if each start takes 20 ms, the ping is answered within a
-/// third of the time that the shortest lease allows for it.
+/// The number is high enough to keep two cores busy. It must also be low, so that a burst of starts leaves processor
+/// time for the lease, and so that the node can still give back the starts that wait.
 const STARTS_AT_ONCE: usize = 16;
 
 /// The messages that wait to be sent to the guard.

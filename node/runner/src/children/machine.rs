@@ -1,6 +1,7 @@
 //! The two things that running children needs from the machine: the clock for leases and a guard process. A simulation
 //! replaces both.
 
+use std::collections::HashSet;
 use std::fmt::Debug;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -8,9 +9,12 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use futures_util::future::BoxFuture;
+use pando_node_guard::procfs::Stat;
 use pando_node_guard::sentinel::Sentinel;
-use pando_node_guard::{BootTime, GuardLock, sweep};
+use pando_node_guard::{BootTime, GuardLock, kill_descendants, sweep};
 use pando_node_host::threads::Pool;
+use pando_protocol::ids::Incarnation;
+use rustix::process::Pid;
 
 use super::{ChildOptions, ChildrenError, guard_loss};
 
@@ -23,10 +27,31 @@ pub trait Machine: Debug + Send + Sync {
     fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError>;
 }
 
+/// A run that has a process.
+#[derive(Debug, Clone, Copy)]
+pub struct StartedRun {
+    /// The run.
+    pub incarnation: Incarnation,
+    /// The process id of its reaper.
+    pub reaper: u32,
+}
+
+/// The processes below a guard that the node kills itself.
+#[derive(Debug, Clone)]
+pub enum Victims {
+    /// All processes, except for those of these runs.
+    AllBut(Vec<StartedRun>),
+    /// The processes of one run.
+    Only(StartedRun),
+}
+
 /// The process of a guard.
 pub trait GuardProcess: Send {
     /// Sends SIGKILL to the guard, unless it is gone already.
     fn kill(&mut self);
+
+    /// Sends SIGKILL to processes below the guard, without its help.
+    fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>>;
 
     /// Waits for the exit of a guard that was ordered to leave.
     fn ended(self: Box<Self>) -> BoxFuture<'static, ()>;
@@ -72,6 +97,24 @@ impl GuardProcess for RealGuard {
         _ = self.process.start_kill();
     }
 
+    fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>> {
+        let guard = self.process.id().and_then(pid);
+        Box::pin(Pool::Lease.blocking(move || {
+            let guard = guard.ok_or_else(|| io::Error::other("the guard is gone"))?;
+            match victims {
+                Victims::AllBut(spared) => {
+                    kill_descendants(guard, &spared.iter().filter_map(|run| pid(run.reaper)).collect())
+                }
+                Victims::Only(run) => {
+                    // The reaper may have ended, and another process may have its id.
+                    let reaper = pid(run.reaper).map(Stat::of).transpose()?.flatten();
+                    let reaper = reaper.filter(|reaper| reaper.parent == Some(guard));
+                    reaper.map_or(Ok(()), |reaper| kill_descendants(reaper.pid, &HashSet::new()))
+                }
+            }
+        }))
+    }
+
     fn ended(mut self: Box<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             _ = self.process.wait().await;
@@ -102,6 +145,10 @@ impl GuardProcess for RealGuard {
                 .ok()
         })
     }
+}
+
+fn pid(number: u32) -> Option<Pid> {
+    Pid::from_raw(number.try_into().ok()?)
 }
 
 fn spawn_guard(

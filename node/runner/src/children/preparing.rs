@@ -17,6 +17,9 @@ use crate::messages::{ChildEvent, ChildOrder, RunStart};
 use crate::own_folder::{self, RunFolders};
 use crate::worker::socket::{SocketFolder, WorkerSocket};
 
+/// The file system may be frozen if an operation has been waiting for this long.
+const SUSPECTED_FREEZE: Duration = Duration::from_millis(200);
+
 /// A run that can start, with its socket if it has a mailbox.
 pub type PreparedRun = (RunStart, Option<WorkerSocket>);
 
@@ -45,18 +48,29 @@ impl PreparingRuns {
 
     /// Applies an order to the runs whose start is delayed until their files or their worker socket are ready. For
     /// example, a stop cancels such a run. Returns the order for further handling, or `None` if it is a start that has
-    /// to be delayed too.
-    pub fn filter(&mut self, order: ChildOrder, events: &mut VecDeque<ChildEvent>) -> Option<ChildOrder> {
+    /// to be delayed too. `is_new_here` says that the order starts a child that has not run on this node before.
+    pub fn filter(
+        &mut self,
+        order: ChildOrder,
+        is_new_here: bool,
+        events: &mut VecDeque<ChildEvent>,
+    ) -> Option<ChildOrder> {
         let cancelled: Vec<_> = match &order {
+            ChildOrder::Start(start) if is_new_here && self.may_hang_in_its_folder(start) => {
+                self.begin(start.clone(), true);
+                return None;
+            }
             ChildOrder::Start(start) if self.needs_the_disk(start) => {
-                self.begin(start.clone());
+                self.begin(start.clone(), false);
                 return None;
             }
             ChildOrder::Adapt(run, spec) => {
                 self.waiting.entry(*run).and_modify(|(start, _)| start.spec = spec.clone());
                 Vec::new()
             }
-            ChildOrder::Stop(run) | ChildOrder::Kill(run) => self.waiting.remove_entry(run).into_iter().collect(),
+            ChildOrder::Stop(run) | ChildOrder::Kill(run) | ChildOrder::Withdraw(run) => {
+                self.waiting.remove_entry(run).into_iter().collect()
+            }
             ChildOrder::EndSession(over) => {
                 let ends = |start: &RunStart| start.session == *over && start.spec.on_disconnect == OnDisconnect::Stop;
                 self.waiting.extract_if(.., |_, (start, _)| ends(start)).collect()
@@ -98,10 +112,20 @@ impl PreparingRuns {
         spec.has_files() || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
     }
 
-    fn begin(&mut self, start: RunStart) {
+    /// Whether the reaper may hang when it makes the run's working folder. Such a run waits here instead, because the
+    /// node can give it back only as long as no process exists.
+    fn may_hang_in_its_folder(&self, start: &RunStart) -> bool {
+        let has_given_folder = start.spec.cwd.as_ref().is_some_and(|folder| folder.starts_with('/'));
+        !has_given_folder && self.sources.disk.hangs_for() >= SUSPECTED_FREEZE
+    }
+
+    fn begin(&mut self, start: RunStart, waits_for_thaw: bool) {
         let (sources, RunStart { path, incarnation, spec, .. }) = (self.sources.clone(), start.clone());
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
+            if waits_for_thaw {
+                sources.disk.thawed().await;
+            }
             sources.folders.deleted(incarnation).await;
             (incarnation, sources.prepare((&path, incarnation), &folder, spec).await)
         };

@@ -26,11 +26,11 @@ use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
-use super::{ChildOptions, ChildrenError, RunBoard};
+use super::{ChildOptions, ChildrenError, RunBoard, StartedRun, Victims};
 use crate::logs::capture::{Pipes, capture};
 use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::LogWriter;
-use crate::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
+use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
 use crate::worker::WorkerHandle;
 use crate::worker::socket::WorkerSocket;
@@ -119,6 +119,32 @@ impl RunTable {
     /// The reapers of all runs.
     pub fn reapers(&self) -> Vec<u32> {
         self.runs.values().filter_map(|run| run.process.map(|process| process.reaper)).collect()
+    }
+
+    /// The processes that the node must kill if its guard is late. It is `None` if the run has no process.
+    pub fn victims(&self, scope: FenceScope) -> Option<Victims> {
+        let started = |(incarnation, run): (&Incarnation, &LocalRun)| {
+            Some(StartedRun { incarnation: *incarnation, reaper: run.process.filter(|_| run.end.is_none())?.reaper })
+        };
+        match scope {
+            FenceScope::Run(incarnation) => self.runs.get_key_value(&incarnation).and_then(started).map(Victims::Only),
+            FenceScope::Session => {
+                let surviving = self.runs.iter().filter(|(_, run)| run.setup.survives_disconnect());
+                Some(Victims::AllBut(surviving.filter_map(started).collect()))
+            }
+        }
+    }
+
+    /// Whether the child has run on this node lately, so that it has a working folder.
+    pub fn knows(&self, path: &Path) -> bool {
+        self.memory_of_paths.contains_key(path)
+    }
+
+    /// Cancels the start of a run, unless the guard has got the order.
+    pub fn withdraw(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
+        if outbox.withdraw(RunId { incarnation, probe: 0 }) {
+            self.not_started(incarnation);
+        }
     }
 
     /// Forgets all runs after the guard was lost, because their processes were killed with it.

@@ -23,6 +23,8 @@ pub enum LeaseLoss {
     DiskStalled,
     /// The leader said that the session is over.
     EndedByLeader,
+    /// The guard did not take the renewals in time.
+    GuardLate,
 }
 
 /// The facts from which a node determines why it lost its lease.
@@ -35,6 +37,8 @@ pub struct Circumstances {
     pub pause: Duration,
     /// Whether the lease had run out.
     pub ran_out: bool,
+    /// Whether the guard has not answered for half a lease.
+    pub is_guard_late: bool,
     /// The voters that did not receive the latest requests to renew the lease.
     pub unreachable: Vec<NodeName>,
     /// The number of all voters.
@@ -45,8 +49,14 @@ pub struct Circumstances {
 
 impl LeaseLoss {
     /// Every reason.
-    pub const ALL: [Self; 5] =
-        [Self::NodeStalled, Self::MajorityUnreachable, Self::LeaderSilent, Self::DiskStalled, Self::EndedByLeader];
+    pub const ALL: [Self; 6] = [
+        Self::NodeStalled,
+        Self::MajorityUnreachable,
+        Self::LeaderSilent,
+        Self::DiskStalled,
+        Self::EndedByLeader,
+        Self::GuardLate,
+    ];
 
     /// The value of the label `reason`.
     pub fn as_str(self) -> &'static str {
@@ -56,6 +66,7 @@ impl LeaseLoss {
             Self::LeaderSilent => "leader_silent",
             Self::DiskStalled => "disk_stalled",
             Self::EndedByLeader => "ended_by_leader",
+            Self::GuardLate => "guard_late",
         }
     }
 }
@@ -63,12 +74,16 @@ impl LeaseLoss {
 impl Circumstances {
     /// The reason for the loss, and a sentence for the log that tells the operator what to check.
     pub fn diagnose(&self) -> (LeaseLoss, String) {
-        let Self { lease, pause, ran_out, unreachable, voters, disk } = self;
+        let Self { lease, pause, ran_out, is_guard_late, unreachable, voters, disk } = self;
         if *pause > *lease / 2 {
             let why = format!(
                 "this node did not run for {pause:.1?}: check its CPU limit, swapping, and pauses of the machine"
             );
             return (LeaseLoss::NodeStalled, why);
+        }
+        if !ran_out && *is_guard_late {
+            let why = "the guard did not run for most of a lease: check the load of this machine, and its swapping";
+            return (LeaseLoss::GuardLate, why.into());
         }
         if !ran_out {
             return (LeaseLoss::EndedByLeader, "the leader ended the session: `pando events` says why".into());
@@ -103,7 +118,9 @@ mod tests {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
             let lease = Duration::from_secs(2);
             let pause = Duration::from_millis(pause);
-            Circumstances { lease, pause, ran_out, unreachable, voters: 3, disk: None }.diagnose().0
+            Circumstances { lease, pause, ran_out, is_guard_late: false, unreachable, voters: 3, disk: None }
+                .diagnose()
+                .0
         };
         assert_eq!(reason(1_900, true, &["n2", "n3"]), LeaseLoss::NodeStalled);
         assert_eq!(reason(200, true, &["n2", "n3"]), LeaseLoss::MajorityUnreachable);
@@ -116,7 +133,16 @@ mod tests {
         let diagnose = |pause, delay| {
             let [lease, pause, delay] = [2_000, pause, delay].map(Duration::from_millis);
             let disk = Some(("/data".into(), delay));
-            Circumstances { lease, pause, ran_out: true, unreachable: Vec::new(), voters: 3, disk }.diagnose()
+            Circumstances {
+                lease,
+                pause,
+                ran_out: true,
+                is_guard_late: false,
+                unreachable: Vec::new(),
+                voters: 3,
+                disk,
+            }
+            .diagnose()
         };
         let (reason, why) = diagnose(200, 1_500);
         assert!(reason == LeaseLoss::DiskStalled && why.contains("an operation in /data took 1.5s"), "{why}");

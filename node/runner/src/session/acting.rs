@@ -10,6 +10,7 @@ use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_supervision::desired::{Action, Local, plan};
 use tokio::time::Instant;
 
+use super::giving_back::given_back;
 use super::surviving::{never_started, plan_with};
 use super::{Runner, SessionState};
 use crate::error::{RunnerError, Silence};
@@ -203,6 +204,7 @@ impl<P: Processes> Runner<P> {
     /// Raft log entry with the exit if the child crashes again at once.
     fn started(&mut self, incarnation: Incarnation, observation: Observation) {
         let now = self.processes.now();
+        self.runs().started(incarnation);
         match &mut self.state {
             SessionState::Held(session) if session.runs.is_alive(incarnation) => {
                 let delay = (session.runs.delay(incarnation) / START_REPORTED_WITHIN).min(START_REPORTED_AT_LATEST);
@@ -224,8 +226,12 @@ impl<P: Processes> Runner<P> {
 
     fn never_started(&mut self, path: Path, incarnation: Incarnation) {
         let stood = self.runs().state_of(incarnation);
+        let withdrawn = self.runs().withdrawn(incarnation).filter(|_| stood == Some(Local::Running));
         if self.runs().exited(&path, incarnation, Instant::now(), None) {
-            self.observe(never_started(path, incarnation, stood));
+            self.observe(match withdrawn {
+                Some(why) => given_back(path, incarnation, why),
+                None => never_started(path, incarnation, stood),
+            });
         }
     }
 

@@ -128,6 +128,12 @@ impl<P: Processes> Runner<P> {
         Ok(None)
     }
 
+    /// Whether a grant answers the current request with a session number that this process has used already.
+    pub(super) fn is_granted_again(&self, nonce: u64, id: SessionId) -> bool {
+        let is_awaited = matches!(&self.state, SessionState::Asking(asking) if asking.nonce == nonce);
+        is_awaited && self.has_begun && self.newest_begun >= Some(id)
+    }
+
     /// Handles the leader's grant of a session. If it answers the current request, the session begins. If it answers an
     /// older request, the node first asks to renew the lease. A node that shuts down declines the session.
     pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
@@ -167,6 +173,8 @@ impl<P: Processes> Runner<P> {
         // background. No run starts under the session until it is done, but the lease is already renewed.
         self.record.begin(id, &self.left());
         self.newest_begun = Some(id);
+        self.has_begun = true;
+        self.guard.expect_fence(id, lease.kill_at());
         self.guard.sent_kill_time(self.processes.now());
         self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
         tracing::info!(session = %id, "a session is granted");

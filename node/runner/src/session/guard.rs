@@ -1,16 +1,17 @@
-//! Handles the guard's messages. If the guard hangs, the node must exit, because nothing would kill its children when
-//! the lease runs out.
+//! Handles the guard's messages. If the guard is late, the node kills the children that need fencing in its place. If
+//! the guard hangs for good, the node exits.
 
 use std::time::Duration;
 
 use pando_node_guard::FENCE_MARGIN;
 use pando_node_guard::messages::FromGuard;
-use pando_protocol::session::Observation;
+use pando_protocol::ids::SessionId;
 use tokio::sync::mpsc;
 
+use super::guard_watch::KILL_REPORT_TIMEOUT;
 use super::{Runner, RunnerInput, SessionState};
 use crate::error::{RunnerError, Silence};
-use crate::messages::{ChildEvent, ChildOrder, Processes};
+use crate::messages::{ChildEvent, ChildOrder, FenceScope, Processes};
 
 /// After the node has killed a hung guard, it waits this long for the children to be gone before it exits.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
@@ -19,17 +20,17 @@ impl<P: Processes> Runner<P> {
     /// Handles the guard's messages about itself and about whole sessions.
     pub(super) fn handle_guard_event(&mut self, event: &ChildEvent) {
         match event {
-            ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
             ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
             ChildEvent::Guard(FromGuard::Renewed { session, kill_at }) if self.holds(*session) => {
                 debug_assert!(
                     self.lease_end().is_some_and(|end| *kill_at <= end.minus(FENCE_MARGIN)),
                     "the guard's kill time for {session} must lie before the end of the lease by the fence margin"
                 );
-                self.guard.settled_kill_time();
+                self.guard.confirmed(*session, *kill_at);
             }
             ChildEvent::Guard(FromGuard::Fenced { session }) if self.holds(*session) => {
                 tracing::warn!(%session, "no beat was answered in time: the guard has killed what ran under this session");
+                self.guard.fenced(*session);
                 self.session_over();
             }
             ChildEvent::Guard(FromGuard::Fenced { session }) => self.guard.fenced(*session),
@@ -46,22 +47,36 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Returns a failure if the guard is overdue with an answer, or with its report that it killed the children of an
-    /// expired lease. `input` is the event that has just woken the main loop.
-    pub(super) fn silence(&mut self, input: &RunnerInput) -> Option<Silence> {
+    /// Kills the children that the guard should have killed by now. Returns a failure if the guard hangs for good.
+    /// `input` is the event that has just woken the main loop.
+    pub(super) fn watch_guard(&mut self, input: &RunnerInput) -> Option<Silence> {
         let now = self.processes.now();
-        // Do not declare the guard hung while events from it or the children are still arriving. After a pause it sends
-        // several messages, and the overdue answer may be the last of them.
-        if self.guard.is_silent(now) && !matches!(input, RunnerInput::Child(_)) {
-            return Some(Silence::Unanswered(self.guard.timeout()));
+        self.guard.note_time(now);
+        // After a pause the guard sends several messages, and the overdue one may be the last. They come before all
+        // other inputs, so any other input shows that none waits.
+        if matches!(input, RunnerInput::Child(_)) {
+            return None;
         }
-        // Check for the guard's missing report that it killed the children only if the timer woke the main loop. The
-        // timer has the lowest priority, so the report cannot be waiting unread in that case.
-        if matches!(input, RunnerInput::Time) && self.guard.fence_is_overdue(now) {
-            return Some(Silence::Unfenced);
+        if let Some(session) = self.guard.missed_fence(now) {
+            self.fence_for_guard(session);
         }
-        let SessionState::Held(session) = &mut self.state else { return None };
-        session.lease.fence_is_missing(now).then_some(Silence::Unfenced)
+        for incarnation in self.runs().take_overdue(now.minus(KILL_REPORT_TIMEOUT)) {
+            tracing::error!(%incarnation, "the guard is late: the node kills a child whose stop_after has passed");
+            self.processes.order(ChildOrder::Fence(FenceScope::Run(incarnation)));
+        }
+        self.guard.hangs(now).map(Silence::Unanswered)
+    }
+
+    fn fence_for_guard(&mut self, session: SessionId) {
+        tracing::error!(%session, "the guard is late: the node kills the children that must not outlive the lease");
+        self.processes.order(ChildOrder::Fence(FenceScope::Session));
+        let SessionState::Held(held) = &self.state else { return };
+        // The guard may have taken later renewals than it has confirmed, and may then still start a run. So the node
+        // fences again at the last kill time that it has sent.
+        if self.processes.now() < held.lease.kill_at() {
+            self.guard.expect_fence(session, held.lease.kill_at());
+        }
+        self.session_over();
     }
 
     /// Kills a hung guard, which makes the reapers kill all children, and waits until they are gone. The lease is not

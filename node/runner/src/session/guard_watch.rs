@@ -1,14 +1,10 @@
-//! Detects a guard that hangs. This is pure arithmetic on the boot clock.
+//! Detects a guard that is late or hangs. This is pure arithmetic on the boot clock.
 //!
 //! Each renewal of the lease gives the guard a new deadline for killing the children (the *kill time*). The guard must
-//! confirm each one, and answer each ping. Pings are needed because a node that is cut off gets no renewals, and
-//! depends on its guard most at that time.
+//! confirm each one, and answer each ping. Pings are needed because a node that is cut off gets no renewals.
 //!
-//! The guard handles messages in order, so a long queue of starts can delay its answer to a ping. Each report of a
-//! start therefore counts as a sign of life.
-//!
-//! A node that was paused may find its lease over before it has read the guard's report that it killed the children
-//! (the *fence*). That report must still arrive, and has a much shorter timeout than other answers.
+//! At the last kill time that it has confirmed, the guard must report that it has killed the children (the *fence*). If
+//! that report is missing, the node kills them itself. Only a guard that hangs for much longer ends the node.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,25 +12,21 @@ use std::time::Duration;
 use pando_node_guard::BootTime;
 use pando_protocol::ids::SessionId;
 
-use crate::lease::FENCE_REPORT_TIMEOUT;
-
-/// After a lease has run out, the node checks this many times within [`FENCE_REPORT_TIMEOUT`] for the guard's report
-/// that it killed the children. It counts checks instead of time, so that a pause of the node itself uses up only one
-/// check and does not make the guard look hung.
-const FENCE_CHECKS: u32 = 10;
+/// The node waits this long for the guard's report of a kill, before it kills in the guard's place. This is the longest
+/// scheduling delay of the guard that the guarantee against two copies of a child allows for.
+pub const KILL_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
+/// A guard hangs for good if it has not answered for a lease and this time. Children that outlive the lease get no
+/// restarts meanwhile, so the node then exits and is started again.
+const HANGS_AFTER_LEASE: Duration = Duration::from_secs(30);
 
 /// The answers that the node expects from the guard, and since when it has been waiting for them.
 #[derive(Debug)]
 pub struct GuardWatch {
-    /// The longest time that the guard may take for an answer.
-    timeout: Duration,
-    /// The node checks regularly whether the guard is overdue with an answer. If two such checks are further apart than
-    /// this, the node itself was paused, and the delay is not blamed on the guard.
-    pause: Duration,
+    lease: Duration,
     /// The time since which the guard has owed a confirmation of a lease renewal.
     unconfirmed_since: Option<BootTime>,
     /// The number and send time of each unanswered ping to the guard, oldest first. The queue stays short, because the
-    /// node exits if a ping times out.
+    /// node exits if the guard hangs.
     pings: VecDeque<(u64, BootTime)>,
     last_ping: u64,
     answered: u64,
@@ -43,22 +35,23 @@ pub struct GuardWatch {
     fence: Option<ExpectedFence>,
 }
 
-/// A session whose lease has run out, while the guard has not yet reported that it killed the session's children.
+/// The fence that the guard owes, unless it confirms another renewal first.
 #[derive(Debug)]
 struct ExpectedFence {
     session: SessionId,
-    checks: u32,
-    next_check: BootTime,
+    kill_at: BootTime,
+    /// When the node first saw that the kill time had passed. The wait for the report counts from then, because a node
+    /// that was paused may not have read it yet.
+    noticed: Option<BootTime>,
+    /// The last ping before the node ordered the guard to end the session. An answer to a later one proves the kill.
+    ended_after: Option<u64>,
 }
 
 impl GuardWatch {
-    /// Watches a guard that has just started. It may take half a lease for each answer.
+    /// Watches a guard that has just started.
     pub fn new(lease: Duration, now: BootTime) -> Self {
-        let timeout = lease / 2;
-        let pause = lease / 3;
         Self {
-            timeout,
-            pause,
+            lease,
             unconfirmed_since: None,
             pings: VecDeque::new(),
             last_ping: 0,
@@ -81,13 +74,7 @@ impl GuardWatch {
         while self.pings.front().is_some_and(|(ping, _)| *ping <= number) {
             self.pings.pop_front();
         }
-    }
-
-    /// Notes that the guard has started a run, which shows that it is not hung, and restarts the timeouts for its
-    /// answers. On an overloaded machine, many queued starts can thus postpone the timeouts for a long time. That is
-    /// safe, because the guard checks before each start whether the lease has run out.
-    pub fn started(&mut self, now: BootTime) {
-        self.restart_timeouts(now);
+        self.fence.take_if(|fence| fence.ended_after.is_some_and(|ping| number > ping));
     }
 
     /// The number of the newest ping.
@@ -96,44 +83,31 @@ impl GuardWatch {
     }
 
     /// Whether the guard has answered a ping with a higher number than `ping`. If so, it has also handled all messages
-    /// between the two pings.
+    /// between the two pings, except for starts.
     pub fn has_answered_after(&self, ping: u64) -> bool {
         self.answered > ping
     }
 
-    /// Notes that a lease renewal was sent to the guard, which must confirm it within the timeout.
+    /// Notes that a lease renewal was sent to the guard, which must confirm it.
     pub fn sent_kill_time(&mut self, now: BootTime) {
         self.unconfirmed_since.get_or_insert(now);
     }
 
-    /// Stops waiting for the guard to confirm a lease renewal, because it has done so or the session is over.
-    pub fn settled_kill_time(&mut self) {
+    /// Notes that the guard has confirmed a kill time.
+    pub fn confirmed(&mut self, session: SessionId, kill_at: BootTime) {
         self.unconfirmed_since = None;
+        self.expect_fence(session, kill_at);
     }
 
-    /// The longest time that the guard may take for an answer.
-    pub fn timeout(&self) -> Duration {
-        self.timeout
+    /// Expects the guard to fence a session at this time.
+    pub fn expect_fence(&mut self, session: SessionId, kill_at: BootTime) {
+        self.fence = Some(ExpectedFence { session, kill_at, noticed: None, ended_after: None });
     }
 
-    /// Whether the guard is overdue with an answer. The node must then exit, because a hung guard would not kill the
-    /// children when the lease runs out. If the node itself was paused, the answer may just be unread, so the timeout
-    /// starts again.
-    pub fn is_silent(&mut self, now: BootTime) -> bool {
-        let paused = now.since(self.checked_at) > self.pause;
-        self.checked_at = now;
-        if paused {
-            self.restart_timeouts(now);
-        }
-        let oldest = self.pings.front().map(|(_, since)| *since);
-        self.unconfirmed_since.into_iter().chain(oldest).any(|since| now.since(since) >= self.timeout)
-    }
-
-    /// Notes that the lease of a session has run out, and begins to wait for the guard's report that it killed the
-    /// session's children.
-    pub fn expect_fence(&mut self, session: SessionId, now: BootTime) {
-        self.fence =
-            Some(ExpectedFence { session, checks: 0, next_check: now.plus(FENCE_REPORT_TIMEOUT / FENCE_CHECKS) });
+    /// Notes that the node has ordered the guard to end the current session.
+    pub fn session_ended(&mut self) {
+        self.unconfirmed_since = None;
+        self.fence.iter_mut().for_each(|fence| fence.ended_after = Some(self.last_ping));
     }
 
     /// Notes that the guard has killed the runs of a session.
@@ -141,24 +115,43 @@ impl GuardWatch {
         self.fence.take_if(|fence| fence.session == session);
     }
 
-    /// When the node must next check for the guard's report that it killed the children of an expired lease. Returns
-    /// `None` if no such report is expected.
+    /// Allows for a pause of the node itself, after which the guard's answers may just be unread. Call this whenever
+    /// the main loop wakes up.
+    pub fn note_time(&mut self, now: BootTime) {
+        if now.since(std::mem::replace(&mut self.checked_at, now)) > self.lease / 3 {
+            self.unconfirmed_since = self.unconfirmed_since.map(|_| now);
+            self.pings.iter_mut().for_each(|(_, since)| *since = now);
+        }
+    }
+
+    /// Whether the guard has owed an answer for half a lease.
+    pub fn is_late(&self, now: BootTime) -> bool {
+        self.silence(now) >= self.lease / 2
+    }
+
+    /// For how long the guard has owed an answer, if that shows that it hangs for good.
+    pub fn hangs(&self, now: BootTime) -> Option<Duration> {
+        let limit = self.lease + HANGS_AFTER_LEASE;
+        (self.silence(now) >= limit).then_some(limit)
+    }
+
+    fn silence(&self, now: BootTime) -> Duration {
+        let oldest = self.pings.front().map(|(_, since)| *since);
+        self.unconfirmed_since.into_iter().chain(oldest).min().map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// When the node must next call [`Self::missed_fence`].
     pub fn next_check(&self) -> Option<BootTime> {
-        self.fence.as_ref().map(|fence| fence.next_check)
+        self.fence.as_ref().map(|fence| fence.noticed.map_or(fence.kill_at, |at| at.plus(KILL_REPORT_TIMEOUT)))
     }
 
-    /// Whether the guard is overdue with its report that it killed the children of an expired lease. Call this only
-    /// after reading all waiting events, because the report may be among them.
-    pub fn fence_is_overdue(&mut self, now: BootTime) -> bool {
-        let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_check) else { return false };
-        fence.checks += 1;
-        fence.next_check = now.plus(FENCE_REPORT_TIMEOUT / FENCE_CHECKS);
-        fence.checks >= FENCE_CHECKS
-    }
-
-    fn restart_timeouts(&mut self, now: BootTime) {
-        self.unconfirmed_since = self.unconfirmed_since.map(|_| now);
-        self.pings.iter_mut().for_each(|(_, since)| *since = now);
+    /// The session that the guard has failed to fence in time, if any. It is returned only once. Call this only after
+    /// reading all waiting events, because the guard's report may be among them.
+    pub fn missed_fence(&mut self, now: BootTime) -> Option<SessionId> {
+        let is_late = self.is_late(now);
+        let fence = self.fence.as_mut().filter(|fence| now >= fence.kill_at)?;
+        let waited = now.since(*fence.noticed.get_or_insert(now));
+        self.fence.take_if(|_| is_late || waited >= KILL_REPORT_TIMEOUT).map(|fence| fence.session)
     }
 }
 
@@ -167,60 +160,49 @@ mod tests {
     use super::*;
 
     const LEASE: Duration = Duration::from_secs(2);
+    const SESSION: SessionId = SessionId(2);
 
     fn at(ms: u64) -> BootTime {
         BootTime::after_boot(Duration::from_millis(ms))
     }
 
-    /// Checks the guard every 100 ms between `from` and `until`, and returns when its answer was first overdue.
-    fn silent(watch: &mut GuardWatch, from: u64, until: u64) -> Option<u64> {
-        (from..until).step_by(100).find(|ms| watch.is_silent(at(*ms)))
+    /// Looks at the guard every 100 ms from `from` on, and returns when `is_so` first holds.
+    fn first(watch: &mut GuardWatch, from: u64, is_so: fn(&mut GuardWatch, BootTime) -> bool) -> Option<u64> {
+        (from..from + 40_000).step_by(100).find(|ms| {
+            watch.note_time(at(*ms));
+            is_so(watch, at(*ms))
+        })
+    }
+
+    fn late(watch: &mut GuardWatch, from: u64) -> Option<u64> {
+        first(watch, from, |watch, now| watch.is_late(now))
+    }
+
+    fn missed(watch: &mut GuardWatch, from: u64) -> Option<u64> {
+        first(watch, from, |watch, now| watch.missed_fence(now).is_some())
     }
 
     #[test]
-    fn a_guard_that_confirms_no_kill_time_for_half_a_lease_is_silent() {
+    fn a_guard_that_confirms_no_kill_time_is_late_after_half_a_lease_and_hangs_much_later() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(100));
         watch.sent_kill_time(at(900));
-        assert_eq!(silent(&mut watch, 100, 9_000), Some(1_100));
-        watch.settled_kill_time();
-        assert_eq!(silent(&mut watch, 1_200, 9_000), None);
+        assert_eq!(late(&mut watch, 100), Some(1_100));
+        assert_eq!(first(&mut watch, 1_200, |watch, now| watch.hangs(now).is_some()), Some(32_100));
+        watch.confirmed(SESSION, at(34_000));
+        assert_eq!(late(&mut watch, 32_200), None);
     }
 
     #[test]
-    fn a_guard_that_answers_no_ping_for_half_a_lease_is_silent_whatever_it_answered_before() {
+    fn a_guard_that_answers_no_ping_for_half_a_lease_is_late_whatever_it_answered_before() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         for ms in [0, 200, 400] {
             watch.ping(at(ms));
         }
         watch.answered(2);
-        assert_eq!(silent(&mut watch, 500, 9_000), Some(1_400), "the third came at 400 ms");
+        assert_eq!(late(&mut watch, 500), Some(1_400), "the third came at 400 ms");
         watch.answered(3);
-        assert_eq!(silent(&mut watch, 1_500, 9_000), None);
-    }
-
-    #[test]
-    fn messages_between_two_pings_count_as_handled_once_the_second_is_answered() {
-        let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.ping(at(0));
-        let last_ping = watch.last_ping();
-        watch.ping(at(200));
-        watch.answered(1);
-        assert!(!watch.has_answered_after(last_ping));
-        watch.answered(2);
-        assert!(watch.has_answered_after(last_ping));
-    }
-
-    #[test]
-    fn a_guard_that_is_at_work_on_many_starts_is_not_silent_and_one_that_stops_in_the_midst_of_them_is() {
-        let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.sent_kill_time(at(0));
-        watch.ping(at(0));
-        for ms in (0..=3_000).step_by(500) {
-            assert_eq!(silent(&mut watch, ms, ms + 500), None);
-            watch.started(at(ms + 500));
-        }
-        assert_eq!(silent(&mut watch, 3_500, 9_000), Some(4_500));
+        assert_eq!(late(&mut watch, 1_500), None);
     }
 
     #[test]
@@ -228,21 +210,38 @@ mod tests {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(100));
         watch.ping(at(100));
-        assert_eq!(silent(&mut watch, 100, 300), None);
-        assert!(!watch.is_silent(at(60_000)), "the word may wait to be read");
-        assert_eq!(silent(&mut watch, 60_100, 90_000), Some(61_000));
+        assert_eq!(late(&mut watch, 60_000), Some(61_000));
     }
 
     #[test]
-    fn an_owed_fence_is_overdue_after_the_node_has_run_for_a_tenth_of_a_second() {
-        let overdue = |watch: &mut GuardWatch, from, until| (from..until).find(|ms| watch.fence_is_overdue(at(*ms)));
+    fn a_fence_is_missed_a_tenth_of_a_second_after_the_node_has_seen_the_kill_time_pass() {
         let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.expect_fence(SessionId(2), at(5_000));
+        watch.confirmed(SESSION, at(5_000));
         watch.fenced(SessionId(1));
-        assert_eq!(overdue(&mut watch, 5_000, 6_000), Some(5_100));
-        watch.expect_fence(SessionId(3), at(7_000));
-        assert_eq!(overdue(&mut watch, 60_000, 61_000), Some(60_090), "a pause counts as one look");
-        watch.fenced(SessionId(3));
-        assert_eq!((overdue(&mut watch, 61_000, 62_000), watch.next_check()), (None, None));
+        assert_eq!(missed(&mut watch, 0), Some(5_100));
+        watch.confirmed(SESSION, at(7_000));
+        assert_eq!(missed(&mut watch, 60_000), Some(60_100), "the report may wait to be read");
+        assert_eq!(watch.next_check(), None);
+    }
+
+    #[test]
+    fn a_guard_that_is_late_already_gets_no_further_time_for_its_fence() {
+        let mut watch = GuardWatch::new(LEASE, at(0));
+        watch.confirmed(SESSION, at(1_800));
+        watch.ping(at(0));
+        assert_eq!(missed(&mut watch, 0), Some(1_800));
+    }
+
+    #[test]
+    fn an_answer_after_the_order_to_end_a_session_replaces_the_fence() {
+        let mut watch = GuardWatch::new(LEASE, at(0));
+        watch.confirmed(SESSION, at(1_800));
+        watch.ping(at(0));
+        watch.session_ended();
+        watch.ping(at(200));
+        watch.answered(1);
+        assert!(!watch.has_answered_after(1) && watch.next_check().is_some());
+        watch.answered(2);
+        assert!(watch.has_answered_after(1) && watch.next_check().is_none());
     }
 }

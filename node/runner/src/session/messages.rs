@@ -60,6 +60,7 @@ impl<P: Processes> Runner<P> {
                 if let SessionState::Held(session) = &mut self.state {
                     session.follow(&self.voters, &voter);
                     if changes.changed.session == session.id {
+                        session.note_list(&voter, changes.changed.index, self.processes.now());
                         self.act_on_changes(&changes, &all);
                     }
                 }
@@ -70,8 +71,14 @@ impl<P: Processes> Runner<P> {
 
     fn handle_leader_message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
         if let LeaderWord::Granted { nonce, session } = message {
+            if self.is_granted_again(nonce, session) {
+                return Err(RunnerError::WentBack("it grants a session number for the second time"));
+            }
             self.granted(nonce, session);
             return Ok(());
+        }
+        if let LeaderWord::Rules(rules) = message {
+            self.rules = rules;
         }
         if let LeaderWord::Members(members) = message {
             self.voters.learn(members);
@@ -85,7 +92,14 @@ impl<P: Processes> Runner<P> {
             self.voters.learn_routes(routes);
             return Ok(());
         }
-        if let LeaderWord::Refused { nonce: _, why } = message {
+        if let LeaderWord::Twin { why } = &message
+            && self.voters.includes_this_node()
+            && matches!(self.state, SessionState::Asking(_))
+        {
+            pando_node_host::restart::forbid_restart();
+            return Err(RunnerError::Twin(why.clone()));
+        }
+        if let LeaderWord::Refused { why, .. } | LeaderWord::Twin { why } = message {
             // The node repeats its session request until it is granted, so log a refusal only if its reason is new.
             if self.refusal.as_ref() != Some(&why) {
                 tracing::error!(why, "no session is granted");
@@ -102,6 +116,13 @@ impl<P: Processes> Runner<P> {
         match message {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if let Some(end) = session.lease.answered(number) {
+                    // A voter that still leads a lease after it has sent an old list is not just a former leader.
+                    let sent = end.minus(self.times.lease);
+                    let is_behind =
+                        |(from, at): &(NodeName, BootTime)| *from == voter && at.plus(self.times.lease) < sent;
+                    if session.outdated.as_ref().is_some_and(is_behind) {
+                        return Err(RunnerError::WentBack("the leader's log ends before an order that this node has"));
+                    }
                     session.renewed_at = Some(self.processes.now());
                     self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
@@ -127,7 +148,15 @@ impl<P: Processes> Runner<P> {
                 tracing::warn!(session = %id, "the cluster says that this session is over");
                 self.session_over();
             }
-            LeaderWord::Desired(desired) if desired.session == session.id => self.act(&desired),
+            LeaderWord::Desired(desired) if desired.session == session.id => {
+                session.note_list(&voter, desired.index, self.processes.now());
+                self.act(&desired);
+            }
+            LeaderWord::Lacks { session: id, refused, expected } if id == session.id => {
+                if session.outbox.was_confirmed_before(expected, refused) {
+                    return Err(RunnerError::WentBack("it lacks a report that it had confirmed"));
+                }
+            }
             LeaderWord::Hands { session: id, hands } if id == session.id => {
                 let fresh = session.mail.fresh(hands);
                 if !fresh.is_empty() {
@@ -139,10 +168,12 @@ impl<P: Processes> Runner<P> {
             | LeaderWord::Applied { .. }
             | LeaderWord::Over { .. }
             | LeaderWord::Desired(_)
+            | LeaderWord::Lacks { .. }
             | LeaderWord::Hands { .. } => {}
             LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // The stream's reader has already assembled these.
             LeaderWord::Granted { .. }
             | LeaderWord::Refused { .. }
+            | LeaderWord::Twin { .. }
             | LeaderWord::Members(_)
             | LeaderWord::Routes(_)
             | LeaderWord::Routing(_) => {}
@@ -161,6 +192,15 @@ impl<P: Processes> Runner<P> {
 }
 
 impl HeldSession {
+    /// Notes whether a voter's list of runs, which reflects the log up to `index`, is older than one from before.
+    fn note_list(&mut self, voter: &NodeName, index: u64, now: BootTime) {
+        if !self.runs.is_older(index) {
+            self.outdated = None;
+        } else if self.outdated.as_ref().is_none_or(|(from, _)| from != voter) {
+            self.outdated = Some((voter.clone(), now));
+        }
+    }
+
     /// Notes which voter is the leader. A new leader is sent all unconfirmed reports, because the old one may have lost
     /// them.
     fn follow(&mut self, voters: &Voters, leader: &NodeName) {

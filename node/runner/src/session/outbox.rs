@@ -37,6 +37,8 @@ struct SentObservation {
     at: BootTime,
     /// The number of times that the observation was sent again.
     repeats: u32,
+    /// The number of the oldest report that was unconfirmed when this one was made.
+    oldest_unconfirmed: u64,
 }
 
 impl Outbox {
@@ -53,6 +55,7 @@ impl Outbox {
             observation: observation.clone(),
             at: now,
             repeats: 0,
+            oldest_unconfirmed: self.waiting.front().map_or(self.last, |oldest| oldest.number),
         });
         (self.last, observation)
     }
@@ -111,6 +114,12 @@ impl Outbox {
     /// Whether the observation with this number is unconfirmed.
     pub fn holds(&self, number: u64) -> bool {
         self.waiting.front().is_some_and(|sent| sent.number <= number) && number <= self.last
+    }
+
+    /// Whether the report `earlier` had been confirmed before the unconfirmed report `later` was made.
+    pub fn was_confirmed_before(&self, earlier: u64, later: u64) -> bool {
+        let position = self.waiting.binary_search_by_key(&later, |sent| sent.number);
+        position.is_ok_and(|position| earlier < self.waiting[position].oldest_unconfirmed)
     }
 
     /// Whether this session has made any observation.

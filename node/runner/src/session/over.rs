@@ -24,9 +24,6 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &self.state else { return };
         let now = self.processes.now();
         if session.lease.is_over(now) {
-            // Begin to wait for the guard's report that it killed the children. That report cannot have arrived yet,
-            // because it would have ended the session already.
-            self.guard.expect_fence(session.id, now);
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
         }
@@ -38,20 +35,20 @@ impl<P: Processes> Runner<P> {
         let not_before = now.plus(LINGER_LIMIT);
         let after_ping = self.guard.last_ping();
         let asking = PendingSession::after_session((self.random)(), not_before, after_ping);
-        // Stop waiting for the guard to confirm a renewal of this session's lease. Pings still detect a hung guard.
-        self.guard.settled_kill_time();
         if let SessionState::Held(session) = std::mem::replace(&mut self.state, SessionState::Asking(asking)) {
             self.processes.order(ChildOrder::EndSession(session.id));
             if self.leaves_since.is_none() {
                 self.note_loss(&session);
             }
+            self.guard.session_ended();
             self.lingering.insert(session.id);
             // If reading from the workers was paused because too many results were unconfirmed, resume it. The session
             // is over, so further results are dropped and cannot pile up.
             if session.mail.is_holding_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
-            let HeldSession { id, runs, outbox, adoption, .. } = *session;
+            let HeldSession { id, lease, mut runs, outbox, adoption, .. } = *session;
+            runs.note_last_renewal(lease.end().minus(self.times.lease), self.times);
             let unconfirmed: Vec<Observation> =
                 outbox.unconfirmed().map(|(_, observation)| observation.clone()).collect();
             self.survivors = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
@@ -65,8 +62,10 @@ impl<P: Processes> Runner<P> {
         let ran_out = now >= session.lease.kill_at();
         let disk = self.record.disk();
         let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
+        let is_guard_late = self.guard.is_late(now);
         let (reason, why) =
-            Circumstances { lease: self.times.lease, pause, ran_out, unreachable, voters, disk }.diagnose();
+            Circumstances { lease: self.times.lease, pause, ran_out, is_guard_late, unreachable, voters, disk }
+                .diagnose();
         tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
         *self.losses.entry(reason).or_default() += 1;
     }

@@ -1,11 +1,13 @@
 //! The runs on this node under one session.
 
 mod cut_off;
+mod kill_times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_node_guard::BootTime;
 use pando_node_guard::messages::Outlives;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
@@ -30,6 +32,8 @@ pub struct SessionRuns {
     /// they have ended, new runs cannot use their paths, their ports or their share of the node's capacity.
     orphaned: BTreeSet<Incarnation>,
     health: LocalHealth,
+    /// When the guard must have killed each run with `stop_after` whose lease is no longer renewed.
+    kill_times: BTreeMap<Incarnation, BootTime>,
     /// The capacity of the node.
     slots: u32,
 }
@@ -60,6 +64,10 @@ struct SessionRun {
     restarts: RestartMemory,
     /// While the run waits to start, the time at which it is due and the leader's order for it.
     start: Option<(Instant, Wanted)>,
+    /// When the start that the leader has ordered in this session is due, until the process has started.
+    due: Option<Instant>,
+    /// Why this node gives the run back, once it has ordered the start to be withdrawn.
+    withdrawn: Option<&'static str>,
 }
 
 /// A restart begins this long before its backoff delay is over. Noticing the previous exit and creating the new process
@@ -71,7 +79,18 @@ impl SessionRun {
         let delay = Duration::ZERO;
         let outlives = Outlives::Never;
         let restarts = RestartMemory::default();
-        Self { path, after: None, delay, state, spec: None, outlives, restarts, start: None }
+        Self {
+            path,
+            after: None,
+            delay,
+            state,
+            spec: None,
+            outlives,
+            restarts,
+            start: None,
+            due: None,
+            withdrawn: None,
+        }
     }
 
     /// Whether the run must not start until the Raft log shows that this node uses its session. Such a run can outlive
@@ -85,9 +104,14 @@ impl SessionRuns {
     /// Whether to act on this list of assigned runs from the leader. It is refused if its log index is older than that
     /// of the last accepted list.
     pub fn admit(&mut self, desired: &Desired) -> bool {
-        let admitted = desired.index >= self.acted_on;
+        let admitted = !self.is_older(desired.index);
         self.acted_on = self.acted_on.max(desired.index);
         admitted
+    }
+
+    /// Whether a list with this log index is older than the last accepted one.
+    pub fn is_older(&self, index: u64) -> bool {
+        index < self.acted_on
     }
 
     /// Accepts an incremental update to the leader's list of runs for this node. `named` is the length of the list
@@ -153,7 +177,7 @@ impl SessionRuns {
         self.delayed.insert(number);
         self.runs.insert(
             number,
-            SessionRun { after, delay, spec, outlives, start, ..SessionRun::new(path, Local::Waiting) },
+            SessionRun { after, delay, spec, outlives, start, due: Some(due), ..SessionRun::new(path, Local::Waiting) },
         );
     }
 
@@ -221,6 +245,33 @@ impl SessionRuns {
         self.runs.insert(number, SessionRun::new(path.clone(), Local::Over));
     }
 
+    /// Notes that the process of a run has started.
+    pub fn started(&mut self, number: Incarnation) {
+        if let Some(held) = self.runs.get_mut(&number) {
+            held.due = None;
+            held.withdrawn = None;
+        }
+    }
+
+    /// The runs that should start and have no process yet, each with the time at which its start is due.
+    pub fn unstarted(&self) -> impl Iterator<Item = (Incarnation, &Path, Instant)> {
+        let is_wanted = |held: &SessionRun| matches!(held.state, Local::Waiting | Local::Running);
+        let runs = self.runs.iter().filter(move |(_, held)| is_wanted(held) && held.withdrawn.is_none());
+        runs.filter_map(|(number, held)| Some((*number, &held.path, held.due?)))
+    }
+
+    /// Notes that the start of a run is being withdrawn, so that this node can give the run back.
+    pub fn withdraw(&mut self, number: Incarnation, why: &'static str) {
+        if let Some(held) = self.runs.get_mut(&number) {
+            held.withdrawn = Some(why);
+        }
+    }
+
+    /// Why the start of a run is being withdrawn, if it is.
+    pub fn withdrawn(&self, number: Incarnation) -> Option<&'static str> {
+        self.runs.get(&number)?.withdrawn
+    }
+
     /// Notes that a run was asked to stop.
     pub fn stopping(&mut self, number: Incarnation) {
         if let Some(held) = self.runs.get_mut(&number) {
@@ -236,6 +287,8 @@ impl SessionRuns {
         held.restarts.is_wanted = held.state == Local::Running;
         held.state = Local::Over;
         held.start = None;
+        held.due = None;
+        self.kill_times.remove(&number);
         held.restarts.failure = self.health.ended(number);
         self.orphaned.remove(&number);
         let stderr = exit.as_ref().and_then(|exit| exit.stderr.clone());
@@ -259,6 +312,7 @@ impl SessionRuns {
         let taken = self.taken_by_orphans();
         let is_free = |(_, wanted): &(Instant, Wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted));
         self.runs.retain(|number, held| {
+            held.due = None;
             held.outlives != Outlives::Never
                 && match held.state {
                     Local::Running | Local::Stopping => true,
@@ -268,6 +322,7 @@ impl SessionRuns {
                     }
                 }
         });
+        self.kill_times.retain(|number, _| self.runs.contains_key(number));
         self.orphaned = self.alive().into_iter().map(|(_, number, _)| number).collect();
         let paths: BTreeSet<&Path> = self.runs.values().map(|held| &held.path).collect();
         self.exits.retain(|path, _| paths.contains(path));

@@ -193,6 +193,7 @@ fn run_of(observation: &Observation) -> Option<(&Path, Incarnation)> {
         | Observation::Ready { path, incarnation }
         | Observation::Exited { path, incarnation, .. }
         | Observation::NeverStarted { path, incarnation }
+        | Observation::GivenBack { path, incarnation, .. }
         | Observation::Checked { path, incarnation, .. }
         | Observation::Rechecked { path, incarnation, .. }
         | Observation::Stopping { path, incarnation }

@@ -17,9 +17,11 @@ use super::leaving::STOP_TOGETHER;
 use super::over::LINGER_LIMIT;
 use super::*;
 use crate::ChildOrder;
+use crate::messages::FenceScope;
 use crate::record::scope;
 
 mod cut_off;
+mod going_back;
 mod guard;
 mod leaving;
 mod mail;
@@ -41,6 +43,8 @@ enum Order {
     HoldWorkers(bool),
     EndSession(SessionId),
     KillGuard,
+    Fence(FenceScope),
+    Withdraw(u64),
     /// An order that tells the guard how long a run may continue without a lease renewal (`stop_after`). It records the
     /// run, the session whose renewals count, and the run's grace period.
     Limit(u64, SessionId, Duration),
@@ -116,6 +120,8 @@ impl Processes for SimulatedProcesses {
             ChildOrder::PingGuard(number) => {
                 self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
             }
+            ChildOrder::Fence(scope) => self.note(Order::Fence(scope)),
+            ChildOrder::Withdraw(incarnation) => self.note(Order::Withdraw(incarnation.0)),
             ChildOrder::KillGuard => self.note(Order::KillGuard),
             ChildOrder::SendToGuard(ToGuard::Pace { .. }) => {}
             ChildOrder::SendToGuard(ToGuard::Limit { run, session, limit }) => {

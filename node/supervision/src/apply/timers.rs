@@ -6,6 +6,7 @@
 //! restart the affected member. The same log panics in the same place, so every voter drops the same timer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
@@ -67,7 +68,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        Wakeup::Placement => return Vec::new(),
+        Wakeup::Placement | Wakeup::Verdict(_) => return Vec::new(),
         Wakeup::Member(path)
         | Wakeup::Task(path)
         | Wakeup::Turn(path)
@@ -107,6 +108,7 @@ impl Wakeup {
     fn stop(&self, at: Duration, cluster: &mut WorkingState<'_>) {
         let records = cluster.records();
         match self {
+            Self::Verdict(_) => Arc::make_mut(&mut records.head.loss_watch).verdict = None,
             Self::Placement => _ = records.placement.wake(at),
             Self::Member(path) => _ = records.timers.remove(&(at, path.clone())),
             Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
@@ -124,6 +126,7 @@ impl Wakeup {
 
     fn run(&self, change: &mut Transition<'_>) {
         match self {
+            Self::Verdict(verdict) => change.give_verdict(verdict),
             Self::Placement => change.agenda.add(FollowUp::OfferFreeSlots),
             Self::Member(path) => change.delay_is_over(path),
             Self::SessionTeardown(teardown) => change.continue_teardown(teardown.clone()),

@@ -13,9 +13,12 @@ use pando_protocol::ids::Path;
 
 use crate::state::cluster::Cluster;
 use crate::state::deferred::SessionTeardown;
+use crate::state::suspicion::PendingVerdict;
 
 /// A reason to wake up.
 pub(super) enum Wakeup {
+    /// No other node was lost together with the last one, so that loss convicts the children and messages on trial.
+    Verdict(PendingVerdict),
     /// Placement tries again to find nodes for the waiting children. It had put this off, either for all of them or
     /// only for large groups that did not fit.
     Placement,
@@ -42,7 +45,8 @@ type NextWakeup = fn(&Cluster) -> Option<(Duration, Wakeup)>;
 
 /// One function for each kind of timer. If several kinds are due, they run in this order. Do not reorder them, or the
 /// logs of released versions would replay to a different state.
-const WAKEUPS: [NextWakeup; 8] = [
+const WAKEUPS: [NextWakeup; 9] = [
+    |cluster| cluster.head.loss_watch.verdict.as_ref().map(|verdict| (verdict.at, Wakeup::Verdict(verdict.clone()))),
     |cluster| Some((cluster.placement.next_offer()?, Wakeup::Placement)),
     |cluster| first(&cluster.timers, Wakeup::Member),
     |cluster| Some((cluster.head.now, Wakeup::SessionTeardown(cluster.teardowns.first()?.clone()))),

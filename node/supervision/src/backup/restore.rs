@@ -12,12 +12,13 @@ use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
 
 use super::parts_of;
-use crate::command::EventKind;
+use crate::command::{EventKind, NumberFloor};
 use crate::parts::{begun_with, completed, with_parts};
 use crate::state::cluster::Cluster;
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 /// An unfinished restore is dropped after its client has sent nothing for this long, to free its memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -60,11 +61,22 @@ impl Transition<'_> {
         Ok(Vec::new())
     }
 
+    /// Raises the counters of incarnations and messages to a floor, unless they have reached it.
+    pub fn skip_to(&mut self, floor: NumberFloor) {
+        if !floor.is_reached_by(&self.cluster) {
+            self.replace_state(|mut own| {
+                raise_numbers(&mut own, floor);
+                own
+            });
+        }
+    }
+
     fn swap_in(&mut self, mut saved: Cluster, skipped_seconds: u64) {
         Transition::new(&mut saved, self.wall()).raise_rules(self.cluster.head.rules);
         self.replace_state(|mut own| {
             skip_numbers(&mut saved, &own, skipped_seconds);
             advance_time(&mut own, saved.head.now);
+            saved.head.was_restored = own.follows(RULES_8);
             merged(saved, own)
         });
         let text =
@@ -132,12 +144,35 @@ pub(super) fn damaged() -> Rejection {
 }
 
 fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
-    let head = &mut saved.head;
-    head.next_incarnation = own.head.next_incarnation.max(head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
-    head.message_numbers = own.head.message_numbers.max(head.message_numbers + seconds * MESSAGES_A_SECOND);
-    for (path, mut mailbox) in take(&mut saved.mail) {
+    let floor = NumberFloor {
+        incarnation: own.head.next_incarnation.max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND),
+        message: own.head.message_numbers.max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND),
+    };
+    raise_numbers(saved, floor);
+}
+
+fn raise_numbers(cluster: &mut Cluster, floor: NumberFloor) {
+    let head = &mut cluster.head;
+    head.next_incarnation = head.next_incarnation.max(floor.incarnation);
+    head.message_numbers = head.message_numbers.max(floor.message);
+    for (path, mut mailbox) in take(&mut cluster.mail) {
         Arc::make_mut(&mut mailbox).named = head.message_numbers;
-        saved.mail.insert(path, mailbox);
+        cluster.mail.insert(path, mailbox);
+    }
+}
+
+impl NumberFloor {
+    /// The floor for a state that may be outdated. The state's counters must already allow for its age.
+    pub fn above(cluster: &Cluster) -> Self {
+        Self {
+            incarnation: cluster.head.next_incarnation + SPARE_SECONDS * INCARNATIONS_A_SECOND,
+            message: cluster.head.message_numbers + SPARE_SECONDS * MESSAGES_A_SECOND,
+        }
+    }
+
+    /// Whether a cluster uses only numbers from this floor on.
+    pub fn is_reached_by(self, cluster: &Cluster) -> bool {
+        cluster.head.next_incarnation >= self.incarnation && cluster.head.message_numbers >= self.message
     }
 }
 

@@ -11,7 +11,7 @@ use crate::state::cluster::{Cluster, Hold, Run, StopReason};
 use crate::state::history::OVER_MEMORY;
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
-use crate::versions::RULES_4;
+use crate::versions::{RULES_4, RULES_8};
 
 /// The cause of the end of a run.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
@@ -21,6 +21,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
         }
         reason => reason.as_str(),
     });
+    let is_given_back = matches!(over, RunEnd::NeverStarted) && cluster.follows(RULES_8);
+    let stopped = stopped.or(is_given_back.then_some("given back by its node"));
     let (class, mut message) = classify(run, stopped, over, spec);
     let (code, signal, stderr) = match over {
         RunEnd::NeverStarted | RunEnd::Stopped { .. } | RunEnd::Lost { .. } => (None, None, String::new()),

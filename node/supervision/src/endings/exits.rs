@@ -31,7 +31,7 @@ use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
 use crate::tree::strategies::{group_decision, is_paid_for};
-use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
+use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7, RULES_8};
 
 /// A failed start or a killed reaper may be the node's fault, so this many in a row cost no restart budget. The next
 /// one is charged, so that no child restarts forever for free.
@@ -305,6 +305,10 @@ impl Transition<'_> {
             }
             Some(StopReason::Restart) if let Some(by) = self.member(path).operator.clone() => {
                 self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), start_delay);
+            }
+            None if self.cluster.follows(RULES_8) => {
+                self.start_again(path, cause, "nobody: its node gave it back", start_delay);
+                self.reserve_on_drained_node(path, run);
             }
             _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", start_delay),
         }

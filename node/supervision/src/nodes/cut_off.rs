@@ -52,14 +52,15 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
 ///
 /// `run` itself may be running if it has `on_disconnect = "continue"` and was lost only because its node's lease
 /// expired (`is_by_lease`). If it was meant to replace an older process, it takes that one's place only if it is known
-/// to have started.
+/// to have started, and the older one was never ready.
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
     let Run { incarnation, since, stage, .. } = *run;
     let own = may_run.then(|| CutOffCopy { incarnation, node: run.node.clone(), since, stage });
     let older = run.replaces().cloned();
-    if stage == Stage::Assigned { older.or(own) } else { own.or(older) }
+    let has_older_served = older.as_ref().is_some_and(|older| matches!(older.stage, Stage::Ready { .. }));
+    if stage == Stage::Assigned || has_older_served { older.or(own) } else { own.or(older) }
 }
 
 impl Transition<'_> {

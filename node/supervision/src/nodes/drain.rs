@@ -46,8 +46,11 @@ impl Transition<'_> {
         Ok(moves.into_iter().map(difference).collect())
     }
 
-    /// Ends the drain of a node, so that it gets work again.
+    /// Ends the drain of a node and forgets its penalty, so that it gets work again.
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
+        if known_node(&self.cluster, name)?.penalty.is_some() {
+            self.node(name).penalty = None;
+        }
         let known = known_node(&self.cluster, name)?;
         if known.drained {
             let runs = runs_on(known);

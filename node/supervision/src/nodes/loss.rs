@@ -11,7 +11,7 @@ use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
 use crate::nodes::cut_off::cut_off_copy;
-use crate::placement::start_rate_limit::{further_start_delays, start_delays};
+use crate::placement::start_rate_limit::{StartPace, further_start_delays, start_delays};
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
 use crate::state::deferred::{LEASE_EXPIRED, SessionTeardown, TeardownKind};
@@ -49,6 +49,9 @@ impl Transition<'_> {
             let how = kind.reason_for_loss().unwrap_or_default();
             let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
             self.node(name).losses += u64::from(!was_silent);
+            if !was_silent {
+                self.penalize_loss(name, id, &how);
+            }
             self.event(EventKind::NodeLost, None, Some(name), text);
         }
         // Stop assigning runs to this session. If it was the node's current one, try placement again, because a group
@@ -83,6 +86,7 @@ impl Transition<'_> {
             format!("{} · kept there: {}", what_ran(lost), what_ran(kept))
         };
         self.node(name).losses += 1;
+        self.penalize_loss(name, id, LEASE_EXPIRED);
         if let Some(session) = self.session(name, id) {
             session.silent_for = silent_for;
         }
@@ -132,6 +136,7 @@ impl Transition<'_> {
         // Note which children may have caused the loss of the node. Do that only for the first batch of runs, because
         // later batches no longer see all runs of the session.
         let mut evidence = BTreeMap::new();
+        let previous_loss = self.cluster.head.loss_watch.last_loss;
         if how.is_some() && after.is_none() {
             let is_witnessed = kind.is_by_lease() || matches!(kind, TeardownKind::Obituary(_));
             evidence = self.weigh_loss(name, *id, &runs, is_witnessed);
@@ -149,16 +154,17 @@ impl Transition<'_> {
         }
         let delayed = if *kind == TeardownKind::NeverBegan { 0 } else { ended.len() };
         let delays = if after.is_none() { start_delays } else { further_start_delays };
-        let mut delays = delays(self.cluster.records().head, delayed).into_iter();
+        let pace = if how.is_some() { StartPace::after_loss_of(&self.cluster, name) } else { StartPace::USUAL };
+        let mut delays = delays(self.cluster.records().head, pace, delayed).into_iter();
         if let Some(how) = how.filter(|_| after.is_none()) {
-            self.mail().mail_lost(name, *id, how);
+            self.mail().mail_lost(name, *id, how, previous_loss);
         } else if *kind == TeardownKind::Stopped {
             ended.iter().for_each(|path| self.mark_stopped(path));
         }
         for path in &ended {
             let over = match (how, delays.next()) {
                 (Some(how), Some(start_delay)) => {
-                    let pause = evidence.remove(*path).map(|evidence| self.act_on_evidence(path, evidence));
+                    let pause = evidence.remove(*path).map(|evidence| self.act_on_evidence(path, name, evidence));
                     RunEnd::Lost { how: how.to_owned(), start_delay: start_delay.max(pause.unwrap_or_default()) }
                 }
                 (None, Some(start_delay)) => RunEnd::Stopped { start_delay },

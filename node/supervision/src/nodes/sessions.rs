@@ -95,6 +95,7 @@ impl Transition<'_> {
             losses,
             rules: 0,
             enforces: None,
+            penalty: self.penalty_on_return(&name),
         };
         let others_may_come = others_may_come(&self.cluster, &name);
         self.insert_node(&name, node);
@@ -164,6 +165,7 @@ impl Transition<'_> {
                     self.stop_next_run(&path, node, id);
                 }
             }
+            Observation::GivenBack { path, incarnation, why } => self.given_back(&path, incarnation, node, id, &why),
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
                 match run_of(&self.cluster, &path, incarnation, node, id) {
@@ -202,6 +204,7 @@ impl Transition<'_> {
             return;
         }
         let at = self.now();
+        self.penalize_failed_starts(path, node);
         let process = self.process(path);
         process.refused_by.clear();
         if process.refusals.remove(node).is_some() {

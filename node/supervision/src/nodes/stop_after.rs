@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::placement::start_rate_limit::further_start_delays;
+use crate::placement::start_rate_limit::{StartPace, further_start_delays};
 use crate::state::cluster::{Cluster, Run};
 use crate::state::deferred::LEASE_EXPIRED;
 use crate::state::run_end::RunEnd;
@@ -57,7 +57,8 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        let start_delay = further_start_delays(self.cluster.records().head, 1).pop().unwrap_or_default();
+        let start_delay =
+            further_start_delays(self.cluster.records().head, StartPace::USUAL, 1).pop().unwrap_or_default();
         self.run_over(path, run, RunEnd::Lost { how: how.into(), start_delay });
     }
 }

@@ -19,10 +19,10 @@ use crate::state::cluster::{Cluster, Hold, Run, Session, Stage};
 use crate::state::groups::is_group;
 use crate::state::queries::{is_held_or_removed, is_temporary};
 use crate::state::subtree::upwards;
-use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, SAME_OUTAGE};
+use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, PendingVerdict, SAME_OUTAGE};
 use crate::state::text::human;
 use crate::state::transition::Transition;
-use crate::versions::RULES_5;
+use crate::versions::{RULES_5, RULES_8};
 
 /// The default of `max_node_losses`: the number of node losses in a row after which a child can be quarantined. Only
 /// the sixth loss begins to delay its restarts, so a test that kills a few nodes is not affected.
@@ -62,23 +62,31 @@ impl Transition<'_> {
         let mut suspects = cluster.head.loss_watch.suspects.clone();
         suspects.retain(|path| cluster.evidence(path).is_some());
         suspects.iter().for_each(|path| self.void_recent_trial(path));
-        let watch = LossWatch { last_loss: Some(self.now()), suspects };
+        let mut verdict = self.cluster.head.loss_watch.verdict.clone();
+        if verdict.take_if(|verdict| verdict.node != *node).is_some() {
+            self.mail().resume_trials();
+        }
+        let watch = LossWatch { last_loss: Some(self.now()), suspects, verdict };
         self.cluster.records().head.loss_watch = Arc::new(watch);
         evidence
     }
 
     /// Stores the evidence that a child takes its nodes down, just before its run ends as lost. Depending on the
-    /// evidence, this quarantines the child or marks it as suspected. Returns how long its next start must wait.
-    pub(super) fn act_on_evidence(&mut self, path: &Path, mut evidence: LossEvidence) -> Duration {
+    /// evidence, this marks the child as suspected, or asks for a verdict.
+    /// Returns how long its next start must wait.
+    pub(super) fn act_on_evidence(&mut self, path: &Path, node: &NodeName, mut evidence: LossEvidence) -> Duration {
         let suspects = &self.cluster.head.loss_watch.suspects;
         let has_room = suspects.len() < MAX_SUSPECTS || suspects.contains(path);
         let mut pause = Duration::ZERO;
-        if evidence.nodes_of_trials().len() >= TRIALS {
+        let has_failed_trials = evidence.nodes_of_trials().len() >= TRIALS;
+        if has_failed_trials && self.cluster.follows(RULES_8) {
+            pause = pause_before_trial(&self.cluster, &evidence);
+            self.cluster.records().head.await_verdict(node);
+        } else if has_failed_trials {
             evidence.is_convicted = true;
             self.member(path).hold = Hold::Quarantined;
             self.mail().worker_replaced(path);
-            let text = format!("{path} is quarantined: {evidence}; `pando start {path}` lets it run again");
-            self.event(EventKind::MemberQuarantined, Some(path), None, text);
+            self.announce_quarantine(path, &evidence);
         } else if has_room && is_suspicious(&self.cluster, path, &evidence) {
             pause = pause_before_trial(&self.cluster, &evidence);
             Arc::make_mut(&mut self.cluster.records().head.loss_watch).suspects.insert(path.clone());
@@ -91,6 +99,25 @@ impl Transition<'_> {
         }
         self.member(path).fatal_runs = (!evidence.runs.is_empty()).then(|| Arc::new(evidence));
         pause
+    }
+
+    /// Convicts the children and messages that the last node loss accuses, because no other node was lost with it.
+    pub fn give_verdict(&mut self, verdict: &PendingVerdict) {
+        for path in &self.cluster.head.loss_watch.suspects.clone() {
+            let evidence = self.cluster.evidence(path).filter(|evidence| evidence.nodes_of_trials().len() >= TRIALS);
+            let Some(evidence) = evidence.filter(|_| !is_held_or_removed(&self.cluster, path)).cloned() else {
+                continue;
+            };
+            self.hold(path, Hold::Quarantined);
+            self.announce_quarantine(path, &evidence);
+            self.member(path).fatal_runs = Some(Arc::new(LossEvidence { is_convicted: true, ..evidence }));
+        }
+        self.mail().convict_of_losses(&verdict.messages);
+    }
+
+    fn announce_quarantine(&mut self, path: &Path, evidence: &LossEvidence) {
+        let text = format!("{path} is quarantined: {evidence}; `pando start {path}` lets it run again");
+        self.event(EventKind::MemberQuarantined, Some(path), None, text);
     }
 
     /// Called after a node loss, for each child that is suspected of taking nodes down. If another node was lost under

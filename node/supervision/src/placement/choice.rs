@@ -2,8 +2,8 @@
 //!
 //! A node must have the required labels and enough free slots, for the child and for all children colocated with it.
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
-//! move, no failed start since the child last started, preferred labels, the penalty for failed starts, `spread`,
-//! fewest workers of the same pool, fewest children, and the node's name.
+//! move, no failed start since the child last started, no penalty of the node, preferred labels, the child's penalty
+//! for failed starts there, `spread`, fewest workers of the same pool, fewest children, and the node's name.
 
 use std::cell::LazyCell;
 
@@ -65,13 +65,14 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
 
 /// The best node for a child that now runs on `here`, if moving there spreads the child and its siblings more evenly.
 /// With `spread = "zone"`, for example, the new node's zone must have fewer of the siblings than the current zone. The
-/// new node must also have at least as many of the child's preferred labels as `here`.
+/// new node must also have at least as many of the child's preferred labels as `here`, and must not be avoided.
 pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
     let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
     let preferred = nodes.map(|(_, node)| spec.place.prefer.intersection(&node.labels).count());
     let crowds = view.cluster.siblings_near(path, spec.place.spread.as_ref()?, &nodes);
-    (crowds[1] < crowds[0] && preferred[1] >= preferred[0]).then_some(best)
+    let is_healthy = !nodes[1].1.is_avoided(view.cluster.head.now);
+    (crowds[1] < crowds[0] && preferred[1] >= preferred[0] && is_healthy).then_some(best)
 }
 
 /// Whether some node can take the child without moving other children. Nodes that have failed to start the child since

@@ -1,15 +1,10 @@
 //! Whether one node can take a child, and how good a choice it is.
 
-use std::time::Duration;
-
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 
-use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase, Refusal};
+use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase};
 use crate::state::queries::{free, used};
-
-/// The half-life of a node's penalty for failed starts.
-const PENALTY_HALVES: Duration = Duration::from_secs(60);
 
 /// Whether a node can take a child.
 pub(crate) fn takes(node: &Node, process: &Process) -> bool {
@@ -66,6 +61,7 @@ pub(crate) struct Rank {
     /// change meanwhile, the fetch could start over forever.
     is_no_destination: bool,
     pub has_refused: bool,
+    pub is_avoided: bool,
     preferred: std::cmp::Reverse<usize>,
     pub penalty: u32,
     /// Two counts, where lower is better. The first is the number of the child's siblings on nodes that share this
@@ -84,6 +80,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     Rank {
         is_no_destination: !all.iter().any(is_destination),
         has_refused: all.iter().any(|process| process.refused_by.contains(name)),
+        is_avoided: node.is_avoided(cluster.head.now),
         preferred: std::cmp::Reverse(preferred),
         penalty,
         crowd,
@@ -107,17 +104,4 @@ pub(crate) fn crowds(
 /// named after.
 pub(crate) fn is_its_node(path: &Path, process: &Process, node: &NodeName) -> bool {
     !process.spec.on_every_node || path.name() == node.as_str()
-}
-
-impl Refusal {
-    /// The time from `now` until the penalty for failed starts has decayed to zero.
-    pub fn penalty_left(&self, now: Duration) -> Duration {
-        (self.at + PENALTY_HALVES * (u32::BITS - self.count.leading_zeros())).saturating_sub(now)
-    }
-
-    /// The number of failed starts that still count at `now`. It halves every minute.
-    pub fn count_at(&self, now: Duration) -> u32 {
-        let halvings = now.saturating_sub(self.at).as_secs() / PENALTY_HALVES.as_secs();
-        self.count.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0)
-    }
 }

@@ -7,7 +7,8 @@ use crate::state::cluster::{Cluster, Node, Process};
 use crate::state::queries::used;
 
 /// If the child is suspected of taking nodes down, this narrows `nodes` to the best ones for testing that suspicion. It
-/// prefers nodes without other suspected children, nodes not tested yet, emptier nodes, and nodes that are no voters.
+/// prefers nodes without other suspected children, nodes not tested yet, healthy nodes, emptier nodes, and nodes that
+/// are no voters.
 pub(super) fn best_for_trial<'c>(
     cluster: &Cluster,
     path: &Path,
@@ -23,7 +24,8 @@ pub(super) fn best_for_trial<'c>(
         // Prefer a node that was not lost under this child before. Otherwise the child could alternate between two
         // broken machines, and be blamed for their failures.
         let proves_little = (tried.contains(name), evidence.trials > 0 && lost.contains(name));
-        (process.refused_by.contains(*name), suspects, proves_little, used(node), node.role == NodeRole::Voter)
+        let load = (used(node), node.role == NodeRole::Voter);
+        (process.refused_by.contains(*name), suspects, proves_little, node.is_avoided(cluster.head.now), load)
     };
     let best = nodes.iter().map(rank).min();
     nodes.retain(|node| Some(rank(node)) == best);

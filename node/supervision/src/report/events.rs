@@ -39,7 +39,7 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             human(*wait)
         ),
         EventFacts::TakenBack { incarnation } => {
-            format!("{path} goes on on {node} as incarnation {incarnation}: no replacement had started")
+            format!("{path} goes on on {node} as incarnation {incarnation}: no replacement was ready")
         }
         EventFacts::RestartedLocally { count, cause } => {
             let times = if *count > 1 { format!(" {count} times") } else { String::new() };

@@ -37,6 +37,7 @@ mod job;
 mod liveness;
 mod member;
 mod outage;
+mod penalty;
 mod plan;
 
 pub use children::{Children, Tail};
@@ -47,6 +48,7 @@ pub use member::{
     Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 pub use outage::{CutOffCopy, RunOutage};
+pub use penalty::NodePenalty;
 pub use plan::{Destination, FileArrival, RunPlan, Wish};
 
 /// The replicated state.
@@ -139,6 +141,9 @@ pub struct Head {
     /// issued at or before that time.
     #[serde(default, with = "added::Revocations")]
     pub revoked: OrdMap<NodeName, u64>,
+    /// Whether a whole backup was restored into this cluster. Such a cluster never yields to another of its name.
+    #[serde(default, with = "added::WasRestored")]
+    pub was_restored: bool,
 }
 
 impl Default for Head {
@@ -159,6 +164,7 @@ impl Default for Head {
             leadership: Arc::default(),
             cluster_id: None,
             revoked: OrdMap::new(),
+            was_restored: false,
         }
     }
 }
@@ -192,6 +198,9 @@ pub struct Node {
     /// The resource limits that the node can enforce. It is `None` if the newest session has not reported them.
     #[serde(default, with = "added::NodeEnforces")]
     pub enforces: Option<Arc<Enforcement>>,
+    /// The setbacks for which placement avoids the node, or has avoided it last.
+    #[serde(default, with = "added::NodePenalty")]
+    pub penalty: Option<Box<NodePenalty>>,
 }
 
 /// The time during which a node may run children under one lease.

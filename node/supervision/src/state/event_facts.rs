@@ -28,7 +28,7 @@ pub enum EventFacts {
         /// How long the cluster waits for the node.
         wait: Duration,
     },
-    /// A run that counted as lost continues, because its node has returned before a replacement started.
+    /// A run that counted as lost continues, because its node has returned before a replacement was ready.
     TakenBack {
         /// The number of the run that goes on.
         incarnation: Incarnation,

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::ids::{NodeName, Path};
 use serde::{Deserialize, Serialize};
 
-use crate::state::cluster::{Cluster, Hold, Member, Run, Stage, StopReason};
+use crate::state::cluster::{Cluster, Head, Hold, Member, Run, Stage, StopReason};
 use crate::state::text::human;
 
 /// A child that has run for longer than this is not blamed for the loss of its node.
@@ -15,6 +17,9 @@ pub(crate) const LONGEST_FUSE: Duration = Duration::from_secs(10 * 60);
 /// Two node losses within this time may have a common cause, so they prove nothing about a single child. The time
 /// covers an election and a few leases.
 pub(crate) const SAME_OUTAGE: Duration = Duration::from_secs(10);
+/// A node loss convicts a child or a message only if no other node is lost within this time. The leases of one outage
+/// end within a beat of each other, and a guard's report comes a lease of 2 s earlier.
+pub(crate) const VERDICT_AFTER: Duration = Duration::from_secs(3);
 /// The evidence that a child takes its nodes down expires if the child is in no further node loss for this long.
 const EXPIRES: Duration = Duration::from_secs(60 * 60);
 
@@ -26,6 +31,29 @@ pub struct LossWatch {
     /// The children that were suspected of causing node losses when a node was last lost. The suspicion against some of
     /// them may have been dropped since.
     pub suspects: BTreeSet<Path>,
+    /// The verdict on the last node loss, while the cluster waits whether another node is lost too.
+    #[serde(default, with = "added::PendingVerdict")]
+    pub verdict: Option<PendingVerdict>,
+}
+
+/// A node loss that will convict children or messages, unless another node is lost first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingVerdict {
+    /// When the verdict takes effect.
+    pub at: Duration,
+    /// The lost node.
+    pub node: NodeName,
+    /// The mailbox and the number of each message that then becomes a dead letter.
+    pub messages: Vec<(Path, u64)>,
+}
+
+impl Head {
+    /// Begins to wait for the verdict on the loss of this node, or returns the verdict that already waits.
+    pub(crate) fn await_verdict(&mut self, node: &NodeName) -> &mut PendingVerdict {
+        let at = self.now + VERDICT_AFTER;
+        let verdict = &mut Arc::make_mut(&mut self.loss_watch).verdict;
+        verdict.get_or_insert_with(|| PendingVerdict { at, node: node.clone(), messages: Vec::new() })
+    }
 }
 
 /// The runs of a child that ended with the loss of their nodes, one after the other.

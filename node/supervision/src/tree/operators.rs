@@ -78,7 +78,14 @@ impl Transition<'_> {
         if self.member(path).is_held() {
             return Ok(Vec::new());
         }
-        self.member_for_review(path).hold = Hold::Stopped;
+        self.hold(path, Hold::Stopped);
+        self.event(EventKind::MemberStopped, Some(path), None, format!("{path} was stopped by an operator"));
+        Ok(vec![Difference::new(path.clone(), DifferenceKind::Stopped)])
+    }
+
+    /// Stops a member, and keeps it down until an operator starts it.
+    pub fn hold(&mut self, path: &Path, hold: Hold) {
+        self.member_for_review(path).hold = hold;
         self.release_reservations_below(path);
         self.mail().worker_replaced(path);
         match &mut self.member(path).body {
@@ -100,8 +107,6 @@ impl Transition<'_> {
                 SupervisorPhase::Stopping { .. } | SupervisorPhase::Failed(_) => {}
             },
         }
-        self.event(EventKind::MemberStopped, Some(path), None, format!("{path} was stopped by an operator"));
-        Ok(vec![Difference::new(path.clone(), DifferenceKind::Stopped)])
     }
 
     /// Stops a member and everything below it at an operator's request, and marks it as dangerous to its nodes.

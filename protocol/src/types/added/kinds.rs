@@ -5,7 +5,7 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TEAMS, TOKENS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
 };
 use crate::types::mail::{NewMessage, Settlement, Word};
 use crate::types::message::{Call, Change, Query};
@@ -79,6 +79,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         Observation::Checked { .. } => (5, "a report about a liveness check"),
         Observation::Restarted(_) => (7, "a report about a restart during an outage"),
         Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
+        Observation::GivenBack { .. } => return Some(SUSPECT_NODES),
     };
     Some(Feature { since, name })
 }
@@ -96,6 +97,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Where(_) => return Some(SERVICES),
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
+        Query::AvoidedNodes => return Some(SUSPECT_NODES),
         Query::Jobs(_) => (7, "listing jobs"),
         Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
         Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),

@@ -183,6 +183,11 @@ fields! {
     431 ReplacedRun: Detail since 7, "the old run that an update waits for";
     432 UnreadyRuns: Detail since 7, "the new runs that never became ready";
     433 ExcusedDependencies: Detail since 7, "the dependencies that an old version does not wait for";
+
+    // Half-broken nodes: 450 to 469.
+    450 NodePenalty: Detail since 8, "why a node is avoided";
+    451 PendingVerdict: Detail since 8, "the verdict on a node loss";
+    452 WasRestored: Detail since 8, "whether a cluster was restored from a backup";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -235,3 +240,10 @@ pub const DEPLOYING: Feature = Feature { since: 7, name: "moving children in tur
 
 /// The requests about revoked certificates, and the tokens of operators.
 pub const TEAMS: Feature = Feature { since: 7, name: "revoking certificates, or the role operator" };
+
+/// The commands, reports and messages with which the cluster avoids half-broken nodes, and refuses a second process
+/// under one name.
+pub const SUSPECT_NODES: Feature = Feature { since: 8, name: "avoiding nodes that have trouble" };
+
+/// The command that skips incarnation and message numbers after the data folders were restored from a copy.
+pub const SKIPPED_NUMBERS: Feature = Feature { since: 8, name: "skipping numbers after a restore of data folders" };

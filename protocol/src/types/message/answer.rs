@@ -141,6 +141,8 @@ pub enum Found {
     Moves(Vec<Move>),
     /// Revoked certificates in order of name.
     Revocations(Vec<Revocation>),
+    /// The nodes that get new children last, in order of name.
+    AvoidedNodes(Vec<crate::types::view::AvoidedNode>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -156,4 +156,6 @@ pub enum Query {
     AllTokens,
     /// The revoked certificates: [`Found::Revocations`].
     Revocations,
+    /// The nodes that get new children last: [`Found::AvoidedNodes`].
+    AvoidedNodes,
 }

@@ -103,6 +103,8 @@ pub struct Books {
     begun: BTreeMap<Chore, u64>,
     /// Messages that were done, set aside or purged in this step.
     ended: BTreeSet<u64>,
+    /// The messages that were lost in a trial which could make them dead letters.
+    awaiting_verdict: BTreeSet<u64>,
     /// Kinds of things that happened, to see what a run reached.
     pub reached: BTreeMap<&'static str, u64>,
 }
@@ -122,6 +124,7 @@ impl Books {
         self.ended.clear();
         self.begun.clear();
         self.ids.retain(|_, (_, ended)| ended.is_none_or(|at| now - at < KNOWN_FOR));
+        self.give_verdict(step)?;
         self.end_quiet_seconds(step);
         let paid = self.say(step, applied)?;
         let Some(at) = self.at.clone() else { return Ok(()) };

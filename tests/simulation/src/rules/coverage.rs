@@ -94,8 +94,12 @@ impl Coverage {
                 }
             }
             Command::RaiseRules(_) => self.count("command raise_rules".into()),
-            Command::RestartCountdowns | Command::NodeKnows { .. } | Command::Identify(_) | Command::SendDue { .. } => {
-            }
+            Command::Penalize { .. }
+            | Command::SkipNumbers(_)
+            | Command::RestartCountdowns
+            | Command::NodeKnows { .. }
+            | Command::Identify(_)
+            | Command::SendDue { .. } => {}
             Command::Stand(_) => self.count("command stand".into()),
         }
     }

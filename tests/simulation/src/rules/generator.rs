@@ -184,6 +184,10 @@ impl Generator {
         if runner.runs[&incarnation].due > now {
             return Ok(());
         }
+        if fails && incarnation.0.is_multiple_of(3) && self.sim.cluster.head.rules >= 8 {
+            runner.give_back(incarnation);
+            return Ok(());
+        }
         if fails {
             let why = ["no such program", "permission denied"][self.dice.below(2)].to_owned();
             runner.exit(incarnation, ExitHow::StartFailed(why), Some(""), now, &mut self.sim.copies);

@@ -364,7 +364,9 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
         | Observation::Checked { path, .. }
         | Observation::Rechecked { path, .. }
         | Observation::Stopping { path, .. } => (path, false),
-        Observation::Exited { path, .. } | Observation::NeverStarted { path, .. } => (path, true),
+        Observation::Exited { path, .. }
+        | Observation::NeverStarted { path, .. }
+        | Observation::GivenBack { path, .. } => (path, true),
     };
     let meant = step.meant();
     if (meant.is_none() || (about.1 && expected.is_none())) && step.before.members != step.after.members {

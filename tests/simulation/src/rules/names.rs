@@ -46,6 +46,7 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::Ready { .. } => "ready",
         Observation::Exited { .. } => "exited",
         Observation::NeverStarted { .. } => "never_started",
+        Observation::GivenBack { .. } => "given_back",
         Observation::Leaving => "leaving",
         Observation::Left => "left",
         Observation::Kept { .. } => "kept",

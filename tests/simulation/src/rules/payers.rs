@@ -42,6 +42,7 @@ impl<'a> Step<'a> {
             | Observation::Ready { path, incarnation }
             | Observation::Exited { path, incarnation, .. }
             | Observation::NeverStarted { path, incarnation }
+            | Observation::GivenBack { path, incarnation, .. }
             | Observation::Stopping { path, incarnation }
             | Observation::Checked { path, incarnation, .. }
             | Observation::Rechecked { path, incarnation, .. }
@@ -96,6 +97,7 @@ impl Payers {
                 None
             }
             Observation::NeverStarted { .. } => run.stopping.is_some().then_some(free),
+            Observation::GivenBack { .. } => Some(free),
             Observation::Exited { exit, .. } if is_stopped_with_its_node(step, exit) => {
                 self.charged(step, path, &Run { stopping: Some(StopReason::Shutdown), ..run.clone() }, exit);
                 Some(free)

@@ -197,6 +197,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
             && had_room(step.before, name)
             && had_room(step.after, name)
             && !has_released_a_place(step, name)
+            && (!node.is_avoided(step.now()) || there.is_avoided(step.now()))
             && preferred(node) >= preferred(there);
         if could_go && value(name) != value(chosen) && crowd(name) + 1 < crowd(chosen) {
             return Err(format!(
@@ -234,7 +235,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> (bool, i64, u32, [usize; 3]) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 2], i64, u32, [usize; 3]) {
     let Some(process) = cluster.process(path) else { return Default::default() };
     let place = &process.spec.place;
     let preferred = place.prefer.iter().filter(|label| node.labels.contains(label)).count();
@@ -260,7 +261,8 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
     let fellows = cluster.members.keys().filter(is_fellow);
     let workers = fellows.filter(|other| counted_on(cluster, other) == Some(name)).count();
     let incoming = cluster.members.keys().filter(|other| destination(cluster, other) == Some(name)).count();
-    (process.refused_by.contains(name), preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
+    let is_last = [process.refused_by.contains(name), node.is_avoided(cluster.head.now)];
+    (is_last, preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
 }
 
 /// A temporary child that a node could not start is not over while another node, the first to be tried after it, could.

@@ -157,6 +157,7 @@ impl Runner {
             | Observation::Ready { incarnation, .. }
             | Observation::Exited { incarnation, .. }
             | Observation::NeverStarted { incarnation, .. }
+            | Observation::GivenBack { incarnation, .. }
             | Observation::Stopping { incarnation, .. }
             | Observation::Checked { incarnation, .. }
             | Observation::Rechecked { incarnation, .. }
@@ -333,6 +334,18 @@ impl Runner {
             let path = run.path.clone();
             self.say(Observation::Stopping { path, incarnation });
         }
+    }
+
+    /// Gives back a run that waits for its first start, as a node does if its disk hangs.
+    pub fn give_back(&mut self, incarnation: Incarnation) {
+        let is_restart = self.exits.contains_key(&incarnation) || self.taken_over.contains(&incarnation);
+        let is_waiting = |run: &&mut LocalRun| run.state == Local::Waiting && !is_restart;
+        let Some(run) = self.runs.get_mut(&incarnation).filter(is_waiting).filter(|_| self.session.is_some()) else {
+            return;
+        };
+        let path = run.path.clone();
+        *run = LocalRun::new(path.clone(), Local::Over);
+        self.say(Observation::GivenBack { path, incarnation, why: "its disk hangs".into() });
     }
 
     /// The runs in a state.

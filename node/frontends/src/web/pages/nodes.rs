@@ -66,6 +66,8 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let children = visit.survey.rows().iter().filter(|child| child.node.as_ref() == Some(&row.name));
     let build = cluster_row(visit)
         .and_then(|cluster| cluster.builds.iter().find(|build| build.node == row.name)?.build.as_ref());
+    let avoided = pando_supervision::report::avoided_nodes(&visit.survey.cluster);
+    let avoided = avoided.into_iter().find(|avoided| avoided.node == row.name);
     let details = html! {
         dl.facts {
             dt { "Address" } dd { (row.address) }
@@ -77,6 +79,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             }
             @for service in &row.unserved {
                 dt { "Cannot serve" } dd { (member_link(&service.path)) " at " (service.address) ": " (sentence(&service.why)) }
+            }
+            @if let Some(avoided) = avoided {
+                dt { "Gets children last" } dd { (sentence(&avoided.why)) }
             }
             @for failure in &row.start_failures {
                 dt { "Cannot start" } dd { (member_link(&failure.path)) ": " (sentence(&failure.why)) }

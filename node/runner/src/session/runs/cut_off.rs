@@ -106,6 +106,7 @@ impl SessionRuns {
         let mut limits = Vec::new();
         for (number, newest) in wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, None))) {
             let was_orphaned = self.orphaned.remove(&number);
+            self.kill_times.remove(&number);
             let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
                 continue;
             };

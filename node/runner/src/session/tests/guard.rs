@@ -1,36 +1,40 @@
-//! Tests of a node whose guard hangs, misses a fence or dies.
+//! Tests of a node whose guard is late, hangs or dies.
 
 use pando_node_guard::FENCE_MARGIN;
 
 use super::*;
 
-#[test]
-fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_gone() {
-    simulate(Guard::Ignores, async |world| {
-        world.grant(FIRST).await;
-        assert_eq!(world.pass(LEASE / 2 + BEAT).await, []);
-        assert_eq!(world.orders(), [Order::KillGuard]);
-        let beats = tokio::time::timeout(LEASE, world.messages.recv()).await;
-        assert!(beats.is_err(), "nothing is said any more: {beats:?}");
-        world.happens(exited(1)).await;
-        assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
-    });
-}
+const FENCE: [Order; 2] = [Order::Fence(FenceScope::Session), Order::EndSession(FIRST)];
+const HANGS_AFTER: Duration = Duration::from_secs(32);
 
 #[test]
-fn a_node_that_is_cut_off_finds_its_hung_guard_and_kills_everything_before_its_lease_ends() {
+fn a_guard_that_is_late_for_less_than_the_lease_costs_nothing() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        world.answers = false;
         world.guard_does(Guard::Hangs);
-        world.pass(LEASE - BEAT * 2).await;
-        assert_eq!(world.orders(), [Order::KillGuard]);
-        assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
+        world.pass(LEASE - BEAT * 3).await;
+        world.guard_does(Guard::Works);
+        assert_eq!((world.pass(LEASE * 2).await, world.orders()), (vec![], vec![]));
     });
 }
 
 #[test]
-fn a_hung_guard_is_found_before_the_kill_time_with_every_allowed_beat() {
+fn a_node_fences_at_the_last_kill_time_that_its_guard_has_confirmed_and_again_at_the_last_that_it_has_sent() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        world.guard_does(Guard::Hangs);
+        assert_eq!(world.pass(LEASE).await, []);
+        assert_eq!(world.orders(), FENCE);
+        world.pass(LEASE).await;
+        assert_eq!(world.orders(), [Order::Fence(FenceScope::Session)]);
+        world.guard_does(Guard::Works);
+        world.happens(gone(FIRST)).await;
+        assert_eq!(world.asked().await.proven_over, [FIRST]);
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_fences_for_a_hung_guard_before_its_lease_ends_with_every_allowed_beat() {
     for beat in [BEAT, LEASE / 8, LEASE / 5, LEASE / 4] {
         simulate_with_beat(beat, Guard::Works, async |world| {
             world.grant(FIRST).await;
@@ -40,37 +44,50 @@ fn a_hung_guard_is_found_before_the_kill_time_with_every_allowed_beat() {
             world.answers = false;
             world.pass(Duration::from_millis(1)).await;
             world.guard_does(Guard::Hangs);
-            world.pass(LEASE - FENCE_MARGIN - Duration::from_millis(1)).await;
-            assert_eq!(world.orders(), [Order::KillGuard], "a beat of {beat:?}");
-            assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
+            world.pass(LEASE - FENCE_MARGIN + Duration::from_millis(1)).await;
+            assert_eq!(world.orders(), FENCE, "a beat of {beat:?}");
         });
     }
 }
 
 #[test]
-fn a_guard_that_is_slow_with_many_starts_is_waited_for() {
-    simulate(Guard::Works, async |world| {
-        world.runs(&[1, 2, 3, 4, 5, 6]).await;
-        world.guard_does(Guard::Hangs);
-        for number in 1..=6 {
-            world.pass(LEASE / 2 - BEAT * 2).await;
-            world.happens(started(number)).await;
-        }
-        assert_eq!(world.orders(), []);
-        world.pass(LEASE).await;
-        assert_eq!(world.orders(), [Order::KillGuard], "it did nothing for half a lease");
+fn a_node_fences_if_a_guard_that_answers_reports_no_fence() {
+    simulate(Guard::Forgets, async |world| {
+        world.grant(FIRST).await;
+        world.answers = false;
+        world.pass(LEASE + BEAT).await;
+        assert_eq!(world.orders(), FENCE);
     });
 }
 
 #[test]
-fn a_lease_that_ends_without_a_reported_fence_ends_the_node() {
-    simulate(Guard::Forgets, async |world| {
+fn a_guard_that_hangs_for_good_is_killed_and_the_node_ends_once_all_is_gone() {
+    simulate(Guard::Ignores, async |world| {
         world.grant(FIRST).await;
-        world.answers = false;
-        assert_eq!(world.pass(LEASE + BEAT).await, [], "no session is asked for");
+        world.guard_does(Guard::Hangs);
+        world.pass(HANGS_AFTER - BEAT).await;
+        assert!(!world.orders().contains(&Order::KillGuard));
+        world.pass(LEASE + BEAT * 2).await;
         assert_eq!(world.orders(), [Order::KillGuard]);
-        assert_eq!(world.ends_without_guard().await, Silence::Unfenced);
+        assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
     });
+}
+
+#[test]
+fn a_run_that_waits_for_a_late_guard_is_given_back_only_under_rules_that_know_this() {
+    for (rules, is_given_back) in [(7, false), (8, true)] {
+        simulate(Guard::Works, async |world| {
+            world.leader_sends(LeaderWord::Rules(rules)).await;
+            world.runs(&[1]).await;
+            world.pass(LEASE).await;
+            world.guard_does(Guard::Hangs);
+            world.pass(LEASE - BEAT * 3).await;
+            assert_eq!(world.orders(), Vec::from_iter(is_given_back.then_some(Order::Withdraw(1))));
+            let incarnation = Incarnation(1);
+            world.happens(ChildEvent::Observed(Observation::NeverStarted { path: path(), incarnation })).await;
+            assert_eq!(matches!(world.observed().await.2, Observation::GivenBack { .. }), is_given_back);
+        });
+    }
 }
 
 #[test]
@@ -98,7 +115,7 @@ fn no_session_is_asked_for_while_the_guard_may_not_have_ended_the_last_one() {
         world.guard_does(Guard::Hangs);
         world.over(FIRST).await;
         assert_eq!(world.pass(LINGER_LIMIT * 2).await, []);
-        assert_eq!(world.orders(), [Order::EndSession(FIRST), Order::KillGuard]);
+        assert_eq!(world.orders(), [Order::EndSession(FIRST), Order::Fence(FenceScope::Session)]);
         world.happens(ChildEvent::GuardLost { nothing_left: false }).await;
         assert!(matches!(world.ended().await, Err(RunnerError::NotCleanedUp(_))));
     });

@@ -154,7 +154,7 @@ pub struct Reservation {
     pub slots: u32,
 }
 
-/// A node's failure to start a child.
+/// A node's failures to start a child. A [`super::NodePenalty`] counts all setbacks of a node in the same way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// The number of failed starts as of `at`. Placement halves this number for every 60 s that have passed since.

@@ -237,7 +237,8 @@ impl Books {
         Ok(())
     }
 
-    pub(super) fn lost(&mut self, node: &NodeName, session: SessionId, now: Duration) {
+    pub(super) fn lost(&mut self, node: &NodeName, session: SessionId, step: Step<'_>) {
+        let now = step.now();
         let is_it =
             |entry: &Entry| matches!(&entry.place, Place::Held(held) if held.node == *node && held.session == session);
         let lost = self.all(is_it);
@@ -256,14 +257,46 @@ impl Books {
             (entry.last, entry.accused, entry.returns) = (Some(hand.worker.clone()), true, 0);
             entry.losses += u32::from(counts);
             if entry.tried && entry.losses >= most {
-                self.die(number, DeathKind::NodeLosses);
-                self.reach("died of losses");
+                self.put_back(number, None, now);
+                self.entry(number).delay = Some((now + SECOND * 6, now + SECOND * 166));
+                self.awaiting_verdict.insert(number);
             } else {
                 self.put_back(number, None, now);
                 self.entry(number).delay = counts.then_some((now + SECOND, now + SECOND));
                 self.reach("lost with its node");
             }
         }
+    }
+
+    /// Three seconds after the loss of a trial, its message dies, unless another node was lost meanwhile.
+    pub(super) fn give_verdict(&mut self, step: Step<'_>) -> Result<(), String> {
+        let [before, after] = [step.before, step.after].map(|cluster| cluster.head.loss_watch.verdict.as_ref());
+        let Some(verdict) = before.filter(|verdict| verdict.at <= step.now() && Some(*verdict) != after) else {
+            return Ok(());
+        };
+        if step.before.head.loss_watch.last_loss.is_some_and(|last| last + SECOND * 3 > verdict.at)
+            && step.before.nodes.iter().any(|(name, node)| {
+                let lost = node.penalty.as_ref().filter(|penalty| penalty.awaits_return).map(|one| one.setbacks.at);
+                *name != verdict.node && lost.is_some_and(|at| at + SECOND * 3 > verdict.at)
+            })
+        {
+            return Err(format!("a loss of several nodes convicts nobody: {verdict:?}"));
+        }
+        for (at, number) in &verdict.messages {
+            if Some(at) != self.at.as_ref() {
+                continue;
+            }
+            if !self.awaiting_verdict.remove(number) {
+                return Err(format!("{number} is convicted without a trial"));
+            }
+            let is_swept = step.before.mailbox(at).is_none_or(|mailbox| !mailbox.sweeps.is_empty());
+            let is_guilty = |entry: &Entry| entry.place == Place::Waiting && entry.losses >= self.spec.max_node_losses;
+            if !is_swept && self.entries.get(number).is_some_and(is_guilty) {
+                self.die(*number, DeathKind::NodeLosses);
+                self.reach("died of losses");
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn is_spent(&self, number: u64) -> bool {

@@ -45,7 +45,7 @@ impl Books {
                     Ok((!free && !asked).then(|| path.clone()))
                 }
                 Some(Observation::Left) => {
-                    self.lost(node, *session, step.now());
+                    self.lost(node, *session, step);
                     Ok(None)
                 }
                 _ => Ok(None),
@@ -54,12 +54,12 @@ impl Books {
                 let known = step.before.nodes.get(&request.node);
                 let is_new = known.is_none_or(|node| node.sessions.values().all(|one| one.nonce != request.nonce));
                 for session in request.proven_over.iter().filter(|_| is_new) {
-                    self.lost(&request.node, *session, step.now());
+                    self.lost(&request.node, *session, step);
                 }
                 Ok(None)
             }
             Command::EndSession { node, session, .. } => {
-                self.lost(node, *session, step.now());
+                self.lost(node, *session, step);
                 Ok(None)
             }
             Command::Tick
@@ -67,6 +67,8 @@ impl Books {
             | Command::RaiseRules(_)
             | Command::Stand(_)
             | Command::Identify(_)
+            | Command::Penalize { .. }
+            | Command::SkipNumbers(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
         }

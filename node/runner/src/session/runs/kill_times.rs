@@ -1,0 +1,34 @@
+//! Follows the times at which the guard must kill the runs with `stop_after`, so that the node can kill them if the
+//! guard is late.
+
+use pando_node_guard::BootTime;
+use pando_node_guard::messages::Outlives;
+use pando_protocol::ids::Incarnation;
+use pando_supervision::desired::Local;
+
+use super::SessionRuns;
+use crate::session::LeaseTimes;
+
+impl SessionRuns {
+    /// Notes when a session that has ended was last renewed. A run that the cluster still lists under an older session
+    /// keeps its earlier time.
+    pub fn note_last_renewal(&mut self, renewed: BootTime, times: LeaseTimes) {
+        for (number, held) in &self.runs {
+            if let (Outlives::Until(limit), Local::Running | Local::Stopping) = (held.outlives, held.state) {
+                // The guard allows for at least two beats.
+                let after = limit.after.max((times.beat * 2).min(times.lease));
+                self.kill_times.entry(*number).or_insert(renewed.plus(after + limit.grace));
+            }
+        }
+    }
+
+    /// The earliest time at which the guard must kill a run.
+    pub fn next_kill_time(&self) -> Option<BootTime> {
+        self.kill_times.values().min().copied()
+    }
+
+    /// The runs that have not ended, although they had to be killed by the time `by`. Each is returned only once.
+    pub fn take_overdue(&mut self, by: BootTime) -> Vec<Incarnation> {
+        self.kill_times.extract_if(.., |_, at| *at <= by).map(|(number, _)| number).collect()
+    }
+}

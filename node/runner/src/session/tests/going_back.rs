@@ -1,0 +1,52 @@
+//! Tests of a node whose cluster was started from an old copy of its state.
+
+use super::*;
+
+#[test]
+fn a_node_ends_if_the_cluster_lacks_a_report_that_it_had_confirmed() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1, 2]).await;
+        for number in [1, 2] {
+            world.happens(started(number)).await;
+            world.observed().await;
+        }
+        world.applied(FIRST, 1).await;
+        // This answer may be older than the confirmation.
+        world.leader_sends(LeaderWord::Lacks { session: FIRST, refused: 2, expected: 1 }).await;
+        world.pass(BEAT).await;
+        assert!(!world.running.as_ref().unwrap().is_finished());
+        world.happens(exited(1)).await;
+        world.leader_sends(LeaderWord::Lacks { session: FIRST, refused: 3, expected: 1 }).await;
+        assert!(matches!(world.ended().await, Err(RunnerError::WentBack(_))));
+    });
+}
+
+#[test]
+fn a_node_ends_if_a_leader_with_an_older_log_keeps_renewing_its_lease() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        world.desire(FIRST, 4, vec![], vec![]).await;
+        let mut renewals = 0;
+        while let Some(message) = world.messages.recv().await {
+            if let RunnerWord::Beat { session, number, .. } = message {
+                world.leader_sends(LeaderWord::Answer { session, number }).await;
+                renewals += 1;
+                assert!(renewals < 20, "the node goes on");
+            }
+        }
+        assert!(renewals >= 10, "one old list may come from a former leader");
+        assert!(matches!(world.ended().await, Err(RunnerError::WentBack(_))));
+    });
+}
+
+#[test]
+fn a_node_ends_if_it_gets_a_session_number_again() {
+    simulate(Guard::Works, async |world| {
+        world.grant(SECOND).await;
+        world.over(SECOND).await;
+        world.pass(BEAT).await;
+        world.happens(gone(SECOND)).await;
+        world.grant(FIRST).await;
+        assert!(matches!(world.ended().await, Err(RunnerError::WentBack(_))));
+    });
+}

@@ -1,0 +1,68 @@
+//! Keeps incarnations and message numbers growing after the data folders were restored from a copy. See
+//! `docs/disks.md#back-up-and-restore`.
+//!
+//! `pando-node skip-numbers` writes a floor into the folder of a stopped voter. If that voter leads, it raises the
+//! cluster's counters to the floor before it grants a session.
+#![allow(clippy::disallowed_methods, reason = "before a node has a lease")]
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
+use pando_protocol::added::SKIPPED_NUMBERS;
+use pando_protocol::replace::FileReplacement;
+use pando_supervision::NumberFloor;
+
+use crate::stopped_voter::read_state;
+
+/// The file with the lowest incarnation and the lowest message number. Older builds ignore it.
+const FILE: &str = "number-floor";
+
+/// Writes the floor into the data folder of a stopped node. Returns a sentence for the operator.
+pub async fn record(data: &Path) -> Result<String> {
+    let folder = match StoppedFolder::open(data) {
+        Err(DataFolderError::InUse(_)) => bail!("a node is running on {}: stop it first", data.display()),
+        Err(DataFolderError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+            bail!("{} is not the data folder of a node: name the folder that holds node.id", data.display())
+        }
+        opened => opened?,
+    };
+    let node = &folder.node;
+    if !data.join("log").is_dir() {
+        return Ok(format!("{node} is an agent, so its folder needs no change"));
+    }
+    let cluster = read_state(node, data, data).await?.cluster;
+    let NumberFloor { incarnation, message } = NumberFloor::above(&cluster);
+    let file = data.join(FILE);
+    // The node may run as another user than this command.
+    let written = FileReplacement::of(&file).write(format!("{incarnation} {message}\n").as_bytes());
+    written
+        .and_then(|()| std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)))
+        .with_context(|| format!("cannot write {}", file.display()))?;
+    let done = format!("{node} will skip to incarnation {incarnation}: run this on every voter before you start any");
+    if cluster.head.rules >= SKIPPED_NUMBERS.since {
+        return Ok(done);
+    }
+    Ok(format!(
+        "{done}. The cluster skips only once it uses version {} of the rules: wait until `pando cluster status` shows \
+         that, and then restart the children that use their incarnation as a fencing token",
+        SKIPPED_NUMBERS.since
+    ))
+}
+
+/// The floor in this data folder, if it has one.
+pub fn load(data: &Path) -> Result<Option<NumberFloor>> {
+    let file = data.join(FILE);
+    let text = match std::fs::read_to_string(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.with_context(|| format!("cannot read {}", file.display()))?,
+    };
+    let parse = || {
+        let (incarnation, message) = text.trim().split_once(' ')?;
+        Some(NumberFloor { incarnation: incarnation.parse().ok()?, message: message.parse().ok()? })
+    };
+    let floor =
+        parse().with_context(|| format!("{} is damaged: run `pando-node skip-numbers` again", file.display()))?;
+    Ok(Some(floor))
+}

@@ -1,0 +1,112 @@
+//! The optional parts of a run: further trees, the timers for a slow network, and a disaster at its end.
+
+use std::collections::BTreeSet;
+
+use clap::ValueEnum;
+
+use crate::random::Random;
+
+/// The program and the size of the pool with `on_disconnect = "continue"`.
+pub const WEB: &str = "web";
+pub const WEB_WORKERS: usize = 2;
+/// The program with `stop_after`. It ignores its stop signal, so it lives until the end of its grace period.
+pub const PATIENT: &str = "patient";
+/// Its `stop_after` and its `shutdown` together.
+pub const PATIENCE_MS: u64 = 5_000;
+/// The program of the members of a group.
+pub const MEMBER: &str = "member";
+/// The program of jobs. It succeeds after a moment.
+pub const JOB: &str = "job";
+pub const KEPT: &str = "/kept/kept";
+pub const CRON_JOB: &str = "/cron/job";
+/// The children that are spawned from the template.
+pub const SPAWNED: [&str; 2] = ["/template/session/alice", "/template/session/bob"];
+
+/// One optional part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Part {
+    /// A pool with `on_disconnect = "continue"` and slow starts.
+    Web,
+    /// A child with `stop_after`.
+    Patient,
+    /// A child with `on_disconnect = "keep"`.
+    Kept,
+    /// Two children that restart together.
+    Group,
+    /// A child that starts after a job.
+    After,
+    /// A cron job.
+    Cron,
+    /// A template with two spawned children.
+    Template,
+    /// A pool on every node.
+    EveryNode,
+    /// The nodes run with `--network wan`.
+    Wan,
+    /// At the end, a backup is restored into a new cluster.
+    Restore,
+    /// At the end, all data folders are restored from an old copy.
+    Rollback,
+    /// At the end, a copy of a voter's folder starts on another machine.
+    Twin,
+}
+
+/// Draws the parts of a run. It has at most one disaster.
+pub fn draw(seed: u64) -> BTreeSet<Part> {
+    use Part::*;
+    let mut random = Random::new(seed, 6);
+    let trees = [Web, Patient, Kept, Group, After, Cron, Template, EveryNode];
+    let mut parts: BTreeSet<Part> = trees.into_iter().filter(|_| random.percent(50)).collect();
+    parts.extend(random.percent(8).then_some(Wan));
+    let disaster = random.pick(&[Restore, Rollback, Twin]);
+    parts.extend(random.percent(30).then_some(disaster));
+    parts
+}
+
+impl Part {
+    /// The name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no part is hidden").get_name().into()
+    }
+
+    /// The spec of its tree, if it is one.
+    pub fn spec(self, web_start_ms: u64) -> Option<String> {
+        let child = |id: &str, command: &str, keys: &str| {
+            format!("[[children]]\nid = '{id}'\ncommand = [{command}]\nmax_node_losses = 'unlimited'\n{keys}\n")
+        };
+        let job = |keys: &str| format!("[[children]]\nid = '{JOB}'\ncommand = ['{JOB}', '100']\n{keys}\n");
+        let text = match self {
+            Self::Web => child(
+                WEB,
+                &format!("'{WEB}', '{web_start_ms}'"),
+                &format!(
+                    "count = {WEB_WORKERS}\nplace.spread = 'host'\non_disconnect = 'continue'\n\
+                     ready = {{ exec = ['check'], within = '10m' }}"
+                ),
+            ),
+            Self::Patient => child(PATIENT, "'patient'", "on_disconnect = { stop_after = '3s' }\nshutdown = '2s'"),
+            Self::Kept => child("kept", "'kept'", "on_disconnect = 'keep'"),
+            Self::Group => {
+                format!("strategy = 'one_for_all'\n{}{}", child("a", "'member'", ""), child("b", "'member'", ""))
+            }
+            Self::After => job("job = true\nretries = 100") + &child("late", "'late'", "after = ['job']"),
+            Self::Cron => job("cron = '*/2 * * * * *'\nzone = 'UTC'"),
+            Self::Template => child("session", "'session'", "max_children = 10"),
+            Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
+            Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,
+        };
+        Some(format!("name = '{}'\n{text}", self.name()))
+    }
+
+    /// How many of its children run for good in a cluster of this size.
+    pub fn steady_children(self, nodes: usize) -> usize {
+        match self {
+            Self::Web => WEB_WORKERS,
+            Self::Patient | Self::Kept | Self::After => 1,
+            Self::Group => 2,
+            Self::Template => SPAWNED.len(),
+            Self::EveryNode => nodes,
+            Self::Cron | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => 0,
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! A node that has had a setback gets new children last, and a node can give a run back.
+
+use std::time::Duration;
+
+use pando_protocol::cause::ExitHow;
+use pando_protocol::deploy::MoveGoal;
+use pando_protocol::message::Change;
+use pando_protocol::spec::Restart;
+use pando_simulation::rules::specs::{path, permanent, tree, with_restart, written};
+use pando_simulation::rules::world::World;
+use pando_supervision::placement::balance;
+use pando_supervision::{Command, NumberFloor, RULES, report};
+
+const SECOND: Duration = Duration::from_secs(1);
+const A: &str = "/t/a";
+
+fn avoided(world: &World) -> Vec<(String, u64)> {
+    let nodes = report::avoided_nodes(&world.sim.cluster);
+    nodes.into_iter().map(|one| (one.node.to_string(), one.avoided_for_ms / 1_000)).collect()
+}
+
+fn pass(world: &mut World, seconds: u32) {
+    world.advance(SECOND * seconds);
+    world.command(Command::Tick);
+}
+
+fn flap(world: &mut World, name: &str) {
+    world.lose(name);
+    world.rejoin(name);
+}
+
+fn report_disk(world: &mut World, name: &str) {
+    world.command(Command::Penalize { node: name.parse().unwrap(), why: "its disk is slow".into() });
+}
+
+/// The node of a child that has not started gives it back. Returns that node.
+fn give_back(world: &mut World, text: &str) -> String {
+    let run = world.run(text).unwrap().clone();
+    world.sim.act(&run.node).unwrap();
+    world.sim.runners.get_mut(&run.node).unwrap().give_back(run.incarnation);
+    while world.sim.deliver_one(&run.node).unwrap() {}
+    run.node.to_string()
+}
+
+/// The story for the recorded logs.
+pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
+    let mut world = World::unraised();
+    world.command(Command::RaiseRules(RULES));
+    ["n1", "n2", "n3", "n4"].iter().for_each(|name| world.join(name, 100, &[]));
+    flap(&mut world, "n1");
+    report_disk(&mut world, "n2");
+    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    assert_eq!(give_back(&mut world, A), "n3");
+    world.settle();
+    assert_eq!(world.node_of(A).unwrap(), "n4");
+    world.command(Command::SkipNumbers(NumberFloor { incarnation: 1_000, message: 5_000 }));
+    world.restart(A);
+    assert_eq!(world.run(A).unwrap().incarnation.0, 1_000);
+    world.sim.log
+}
+
+#[test]
+fn a_lost_node_and_one_with_a_slow_disk_and_one_that_gave_a_run_back_are_passed_over() {
+    story();
+}
+
+#[test]
+fn the_time_counts_from_the_return_and_grows_if_the_node_is_lost_again() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.lose("n1");
+    pass(&mut world, 600);
+    world.rejoin("n1");
+    assert_eq!(avoided(&world), [("n1".into(), 60)]);
+    for expected in [120, 120, 180] {
+        pass(&mut world, 13);
+        flap(&mut world, "n1");
+        assert_eq!(avoided(&world), [("n1".into(), expected)]);
+    }
+    pass(&mut world, 180);
+    world.apply(&tree("t", |_| {}, vec![permanent("a")]));
+    assert_eq!((avoided(&world), world.node_of(A).unwrap()), (vec![], "n1".into()));
+}
+
+#[test]
+fn a_healthy_node_beats_a_preferred_label_and_an_avoided_node_is_better_than_none() {
+    let mut world = World::default();
+    world.join("n1", 10, &["disk=ssd"]);
+    world.join("n2", 1, &[]);
+    report_disk(&mut world, "n1");
+    world.apply(&written("name = 't'", &[("a", "place.prefer = ['disk=ssd']"), ("b", "")]));
+    assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n1"]);
+}
+
+#[test]
+fn a_rebalance_uses_a_node_that_has_returned_only_after_an_undrain() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.apply(&written("name = 't'", &[("a", "count = 4")]));
+    flap(&mut world, "n1");
+    world.settle();
+    let moves = |world: &World| balance::moves(&world.sim.cluster, &MoveGoal::Rebalance(None)).len();
+    assert_eq!(moves(&world), 0);
+    world.change(Change::Undrain("n1".parse().unwrap())).unwrap();
+    assert_eq!((moves(&world), avoided(&world)), (2, vec![]));
+}
+
+#[test]
+fn a_failed_start_counts_against_a_node_only_once_the_child_has_started_elsewhere() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world.exit(A, ExitHow::StartFailed("no such program".into()), Some(""));
+    assert_eq!(avoided(&world), []);
+    world.settle();
+    assert_eq!(avoided(&world), [("n1".into(), 60)]);
+}
+
+#[test]
+fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a_job() {
+    let job = written("name = 't'", &[("a", "job = true")]);
+    for spec in [tree("t", |_| {}, vec![with_restart("a", Restart::Temporary)]), job] {
+        let mut world = World::new(&["n1"]);
+        world.change(Change::Apply(spec)).unwrap();
+        (0..20).for_each(|_| _ = give_back(&mut world, A));
+        world.settle();
+        assert!(world.run(A).is_some() && world.charged("/t") == 0);
+        assert!(world.last(A).cause.message.contains("given back by its node before it started"));
+    }
+}
+
+#[test]
+fn each_repeated_loss_halves_the_pace_of_the_restarts() {
+    let mut world = World::new(&["n1"]);
+    world.apply(&written("name = 't'", &[("a", "count = 60\nmax_node_losses = 'unlimited'")]));
+    for at_once in [50, 25, 12, 6, 6] {
+        flap(&mut world, "n1");
+        world.settle();
+        let workers = (0..60).map(|index| path(&format!("{A}/{index}")));
+        assert_eq!(workers.filter(|worker| world.sim.cluster.run(worker).is_some()).count(), at_once);
+        pass(&mut world, 20);
+        world.settle();
+    }
+}
