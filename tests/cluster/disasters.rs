@@ -1,6 +1,7 @@
-//! Second clusters, lost majorities and changed addresses.
+//! Second clusters, copied folders, lost majorities and changed addresses.
 
 mod addresses;
+mod copies;
 mod second_clusters;
 mod survivors;
 

@@ -188,6 +188,27 @@ fn a_node_keeps_a_new_session_alive_while_it_cannot_record_it() {
 }
 
 #[test]
+fn a_node_whose_disk_is_frozen_is_avoided_and_gives_back_what_it_gets() {
+    in_namespace(async {
+        let (cluster, mut disk) = three_nodes(1, GATE_TIMERS).await;
+        let avoided = async || cluster.done(&["node", "ls"]);
+        disk.freeze();
+        wait_until("the penalty", SOON, avoided, |nodes| nodes.contains("because the disk of n3 is slow")).await;
+        for node in ["n1", "n2"] {
+            cluster.done(&["node", "drain", node]);
+        }
+        cluster.apply(WITH_SUBPROCESS).await;
+        cluster.done(&["node", "undrain", "n2"]);
+        cluster.whole("/t").await;
+        let row = cluster.tree().await.pop().unwrap();
+        let history = cluster.history(row.path.as_str()).await;
+        assert_eq!((row.node.unwrap().as_str(), row.restarts), ("n2", 0));
+        assert_eq!(history[0].cause.message, "given back by its node before it started");
+        disk.thaw();
+    });
+}
+
+#[test]
 fn a_lease_that_is_lost_to_a_frozen_disk_names_the_disk() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;

@@ -13,6 +13,7 @@ mod failover;
 mod files;
 mod frozen;
 mod groups;
+mod half_broken;
 mod health;
 mod kills;
 mod lease_losses;

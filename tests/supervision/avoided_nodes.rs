@@ -118,6 +118,8 @@ fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a
     let job = written("name = 't'", &[("a", "job = true")]);
     for spec in [tree("t", |_| {}, vec![with_restart("a", Restart::Temporary)]), job] {
         let mut world = World::new(&["n1"]);
+        let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
+        world.command(Command::NodeKnows { node, session: known.current.unwrap(), enforces: None, rules: RULES });
         world.change(Change::Apply(spec)).unwrap();
         (0..20).for_each(|_| _ = give_back(&mut world, A));
         world.settle();
@@ -129,7 +131,7 @@ fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a
 #[test]
 fn each_repeated_loss_halves_the_pace_of_the_restarts() {
     let mut world = World::new(&["n1"]);
-    world.apply(&written("name = 't'", &[("a", "count = 60\nmax_node_losses = 'unlimited'")]));
+    world.apply(&written("name = 't'", &[("a", "count = 60")]));
     for at_once in [50, 25, 12, 6, 6] {
         flap(&mut world, "n1");
         world.settle();

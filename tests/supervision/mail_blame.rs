@@ -155,6 +155,7 @@ fn a_message_that_ends_every_node_it_is_on_is_set_aside_by_the_loss_that_finds_i
         story.join(&node);
         story.advance(SECOND);
     }
+    story.advance(SECOND * 2);
     story.until_ready(0);
     assert_eq!((story.dead(), story.mailbox().dead[&1].kind), (vec![1], DeathKind::NodeLosses));
     assert_eq!((story.holds(0), story.row().charged), (vec![2], 0), "its neighbour is tried alone too");
@@ -304,7 +305,32 @@ fn only_a_trial_convicts_a_message_of_node_losses() {
             story.join(&node);
             story.advance(SECOND);
         }
+        assert_eq!(story.dead(), [0; 0], "the verdict waits for further losses");
+        story.advance(SECOND * 2);
         assert_eq!(story.dead(), [1]);
+    }
+}
+
+#[test]
+fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repeated() {
+    for is_trial_lost_first in [true, false] {
+        let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.max_node_losses = 1);
+        story.send(1);
+        let first = story.node_of(0);
+        story.lose(&first);
+        story.join(&first);
+        story.advance(SECOND * 5);
+        story.until_ready(0);
+        assert_eq!(story.holds(0), [1]);
+        let mut lost = [story.node_of(0), first];
+        lost.rotate_left(usize::from(!is_trial_lost_first));
+        for node in lost {
+            story.lose(&node);
+            story.advance(SECOND * 2);
+        }
+        story.advance(SECOND * 30);
+        story.until_ready(0);
+        assert_eq!((story.dead(), story.holds(0)), (vec![], vec![1]));
     }
 }
 

@@ -81,7 +81,7 @@ fn a_session_that_its_runner_never_began_is_no_loss_and_what_was_assigned_under_
     let n1 = &world.sim.cluster.nodes[&node("n1")];
     assert_eq!((n1.losses, n1.sessions.len(), n1.current), (losses, 0, None));
     assert_eq!(world.member("/t/a").node_losses, lost);
-    assert_eq!(world.last("/t/a").cause.message, "stopped before it started");
+    assert_eq!(world.last("/t/a").cause.message, "given back by its node before it started");
     assert_eq!(world.row("/t/a").state, State::Waiting);
     world.rejoin("n1");
     world.settle();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, ChildSpec, Strategy};
 use pando_simulation::rules::specs::{nested, path, permanent, process, tree};
 use pando_simulation::rules::world::World;
@@ -166,7 +167,10 @@ fn a_child_that_is_sent_from_one_dead_node_to_the_next_is_no_suspect() {
 fn two_broken_machines_do_not_convict_the_child_that_moves_between_them() {
     let mut world = world(3, permanent("a"), 0);
     for _ in 0..7 {
-        assert_ne!(kill_its_node(&mut world, SECOND), "n3");
+        // Without its penalty, the machine gets the child again.
+        let lost = kill_its_node(&mut world, SECOND);
+        world.change(Change::Undrain(lost.parse().unwrap())).unwrap();
+        assert_ne!(lost, "n3");
     }
     world.advance_to_run(A);
     assert_eq!(world.node_of(A).unwrap(), "n3");
@@ -179,6 +183,7 @@ fn max_node_losses_moves_the_limit_and_a_single_node_proves_nothing() {
     {
         let mut world = world(nodes, process("a", |_, spec| spec.max_node_losses = Some(most)), 0);
         (0..kills).for_each(|_| _ = kill_its_node(&mut world, SECOND));
+        world.advance(SECOND * 3);
         assert_eq!((world.member(A).is_held(), is_suspect(&world)), (is_held, false));
     }
 }
