@@ -10,6 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
+use pando_node_consensus::survivor::EmptyLog;
 use pando_protocol::added::SKIPPED_NUMBERS;
 use pando_protocol::replace::FileReplacement;
 use pando_supervision::NumberFloor;
@@ -32,7 +33,10 @@ pub async fn record(data: &Path) -> Result<String> {
     if !data.join("log").is_dir() {
         return Ok(format!("{node} is an agent, so its folder needs no change"));
     }
-    let cluster = read_state(node, data, data).await?.cluster;
+    let cluster = match read_state(node, data, data).await {
+        Err(error) if error.is::<EmptyLog>() => return Ok(format!("{node} has no log, so its folder needs no change")),
+        state => state?.cluster,
+    };
     let NumberFloor { incarnation, message } = NumberFloor::above(&cluster);
     let file = data.join(FILE);
     // The node may run as another user than this command.

@@ -276,6 +276,10 @@ impl Client {
                     no_leader.into()
                 }
                 Ok(Err(busy @ Rejection::Busy { .. })) => busy.into(),
+                Ok(Err(Rejection::TooLateToTell)) => {
+                    numbered.mark_forgotten();
+                    return Err(Rejection::TooLateToTell.into());
+                }
                 Ok(answer) => {
                     let reply = answer?;
                     numbered.mark_known();

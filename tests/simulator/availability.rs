@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use pando_node_consensus::control::members_of;
+use pando_node_consensus::control::{Control, members_of};
 
 use crate::books::Books;
 use crate::machine::Machine;
@@ -101,7 +101,19 @@ impl Availability {
             let leads = machines[self.leader].control().is_some_and(|control| control.leadership.borrow().leads);
             // Without a majority that can write, only a leader that is already elected renews leases.
             let may_elect = shared.now < self.election_until;
-            let is_leader_well = has_majority(self.leader, &|_| true) && (can_write || leads && !may_elect);
+            // A voter whose disk froze before the election cannot store its vote, so it does not follow that leader.
+            let follows = |voter: usize| {
+                let knows = |control: &Control| {
+                    control
+                        .leadership
+                        .borrow()
+                        .leader
+                        .as_ref()
+                        .is_some_and(|one| one.name == *machines[self.leader].name())
+                };
+                !shared.disks[voter].is_frozen || machines[voter].control().is_some_and(knows)
+            };
+            let is_leader_well = has_majority(self.leader, &follows) && (can_write || leads && !may_elect);
             let is_served = |index: usize| {
                 let helps = |voter: usize| if is_leader_well { reaches(voter, self.leader) } else { can_win(voter) };
                 let has_way = |voter: &usize| reaches(index, *voter) && helps(*voter);

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 
 use crate::random::Random;
+use crate::surroundings::scaled;
 
 /// The program and the size of the pool with `on_disconnect = "continue"`.
 pub const WEB: &str = "web";
 pub const WEB_WORKERS: usize = 2;
 /// The program with `stop_after`. It ignores its stop signal, so it lives until the end of its grace period.
 pub const PATIENT: &str = "patient";
-/// Its `stop_after` and its `shutdown` together.
+/// Its `stop_after` and its `shutdown` together, with `--network lan`.
 pub const PATIENCE_MS: u64 = 5_000;
 /// The program of the members of a group.
 pub const MEMBER: &str = "member";
@@ -84,7 +85,10 @@ impl Part {
                      ready = {{ exec = ['check'], within = '10m' }}"
                 ),
             ),
-            Self::Patient => child(PATIENT, "'patient'", "on_disconnect = { stop_after = '3s' }\nshutdown = '2s'"),
+            Self::Patient => {
+                let keys = format!("on_disconnect = {{ stop_after = '{}s' }}\nshutdown = '2s'", scaled(3));
+                child(PATIENT, "'patient'", &keys)
+            }
             Self::Kept => child("kept", "'kept'", "on_disconnect = 'keep'"),
             Self::Group => {
                 format!("strategy = 'one_for_all'\n{}{}", child("a", "'member'", ""), child("b", "'member'", ""))

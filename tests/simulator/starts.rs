@@ -110,7 +110,7 @@ fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
         _ if is_exempt => return None,
         CRASHER => return None,
         WEB => setup.web_start_ms,
-        PATIENT => PATIENCE_MS,
+        PATIENT => scaled(PATIENCE_MS),
         _ => 0,
     };
     Some(scaled(READY_MS) + own)

@@ -168,7 +168,7 @@ impl World {
     fn run_until_well(&mut self, phase: Phase) {
         // The workers of a pool may have to start one after the other.
         let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
-        let patience = if self.setup.has(Part::Patient) { PATIENCE_MS } else { 0 };
+        let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
         let mut deadline = now() + scaled(RECOVERY_MS) + starts + patience;
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {

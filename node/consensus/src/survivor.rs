@@ -18,6 +18,11 @@ pub struct SurvivingState {
     pub warning: String,
 }
 
+/// The log of this node has never had an entry.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} has no log: use a voter that has kept its data")]
+pub struct EmptyLog(String);
+
 impl SurvivingState {
     /// Applies all entries after `applied` to the state of the voter `node`.
     ///
@@ -58,7 +63,7 @@ impl SurvivingState {
             found <= known,
             "the log needs version {found} of the rules, but this build knows {known}: use a newer pando-node"
         );
-        let last = last.with_context(|| format!("{node} has no log: use a voter that has kept its data"))?;
+        let last = last.ok_or_else(|| EmptyLog(node.into()))?;
         let now = human::now();
         backup::skip_unseen_numbers(&mut cluster, now.saturating_sub(written) / 1000);
         let warning = format!(

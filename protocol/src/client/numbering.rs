@@ -2,8 +2,8 @@
 //!
 //! The cluster registers a client when its change number 1 arrives. It refuses a higher number from an unknown client,
 //! because it may have applied that change and then forgotten the client. A client therefore sends no other change
-//! until its first one is answered. If the first change fails, or if the client was idle for long, the client starts
-//! again with a new id.
+//! until its first one is answered. If the first change fails, if the client was idle for long, or if the cluster has
+//! forgotten it, the client starts again with a new id.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -121,6 +121,14 @@ impl Numbered<'_> {
     /// Records that the change was applied, so the cluster knows the client.
     pub(super) fn mark_known(&mut self) {
         self.is_known = true;
+    }
+
+    /// Records that the cluster does not know the client, for example after a restore. The next change takes a new id.
+    pub(super) fn mark_forgotten(&self) {
+        let mut numbers = self.numbering.lock();
+        if numbers.id == self.client {
+            numbers.status = IdStatus::New;
+        }
     }
 }
 
