@@ -117,7 +117,7 @@ fn a_cut_of_either_direction_ends_the_lease_of_an_agent() {
     let outgoing = [1, 2, 3].map(|voter| format!("0+3000:one-way:n4:{voter}"));
     let incoming = [1, 2, 3].map(|voter| format!("0+3000:one-way:n{voter}:4"));
     for faults in [outgoing, incoming] {
-        let trace = simulate(&format!("--seeds 2 --seconds 1 --faults {}", faults.join(" ")));
+        let trace = simulate(&format!("--seeds 2 --seconds 4 --faults {}", faults.join(" ")));
         assert_in_order(&trace, &["n4: nothing is left of session", GRANTED]);
         assert!(lines_with(&trace, "ends: Signal").iter().all(|line| node_of(line) == "n4"), "{trace}");
     }

@@ -99,7 +99,7 @@ fn a_node_that_has_slept_keeps_a_guard_that_works() {
 #[test]
 fn a_crash_that_has_no_payer_at_the_switch_from_the_old_mail_rules_costs_no_attempt() {
     // Each voter knows the newest rules after its restart. A message has two attempts.
-    let faults = "721+3082:pause-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n1 5812+2188:pause-guard:n1";
+    let faults = "1721+1:kill-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n2 7800+1:kill-guard:n1";
     let trace = simulate(&format!("--seeds 1022 --seconds 8 --faults {faults}"));
     let crash = "poison-54 crashes its worker";
     let switch = format!("switching the cluster to them version={}", pando_supervision::RULES);

@@ -41,8 +41,7 @@ async fn incarnations_keep_growing_if_the_numbers_are_skipped_after_a_restore_of
     assert!(code == Some(0) && text.contains("n1 will skip to incarnation 1000"), "{text}");
     start(&mut cluster, &["n1"]);
     wait_until_up(&mut cluster, &["n1"]);
-    cluster.whole("/t").await;
-    assert!(cluster.row("/t/a").await.incarnation > before.incarnation);
+    assert!(cluster.runs_anew("/t/a", &before).await.incarnation > before.incarnation);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,9 +65,9 @@ async fn a_recovered_cluster_does_not_yield_to_the_one_that_it_has_replaced() {
     for (old, seen_from) in [("n1", "n2"), ("n2", "n1")] {
         let status = format!("status --endpoints {}", cluster.address(seen_from));
         wait_for_json(&cluster, &status, |status| {
-            let troubles = status["cluster"]["troubles"].as_array().cloned().unwrap_or_default();
+            let troubles = status["troubles"].as_array().cloned().unwrap_or_default();
             let is_foreign = troubles.iter().any(|one| one["kind"] == "foreign_node" && one["node"] == old);
-            is_foreign && status["cluster"]["leader"].is_string()
+            is_foreign && status["leader"].is_string()
         });
     }
     kill(&mut cluster, &["n2", "n3"]);
