@@ -19,7 +19,7 @@ pub fn kill_descendants(root: Pid, spared: &HashSet<Pid>) -> io::Result<()> {
         found.retain(|process| killed.insert((process.pid, process.started)));
         empty_searches = if found.is_empty() { empty_searches + 1 } else { 0 };
         // The children of users come before their reapers.
-        found.iter().rev().for_each(kill);
+        found.iter().rev().try_for_each(kill)?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 use super::procfs::{self, Stat};
@@ -56,7 +57,8 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
             continue;
         }
         empty_searches = 0;
-        left.iter().for_each(kill);
+        // The next search finds a process again if its kill has failed.
+        left.iter().for_each(|process| _ = kill(process));
         cgroup.iter().for_each(RunCgroup::kill);
         if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
             return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
@@ -103,12 +105,16 @@ fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
 }
 
 /// Sends SIGKILL to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
-/// process that reuses the id.
-pub(crate) fn kill(process: &Stat) {
-    let Ok(pinned) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return };
-    if matches!(Stat::of(process.pid), Ok(Some(now)) if now.started == process.started) {
+/// process that reuses the id. A process that is gone is no error, and neither is one that this user may not kill.
+pub(crate) fn kill(process: &Stat) -> io::Result<()> {
+    let pinned = match rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) {
+        Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(()),
+        pinned => pinned?,
+    };
+    if Stat::of(process.pid)?.is_some_and(|now| now.started == process.started) {
         let _ = rustix::process::pidfd_send_signal(pinned, Signal::KILL);
     }
+    Ok(())
 }
 
 fn number(pid: Pid) -> i32 {

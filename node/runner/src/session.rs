@@ -160,8 +160,9 @@ struct HeldSession {
     last_holds: Option<RunnerWord>,
     leaving: Option<ShutdownProgress>,
     given_back: GivenBack,
-    /// The voter whose newest list of runs is older than one that this node has acted on, and when that list arrived.
-    outdated: Option<(NodeName, BootTime)>,
+    /// The voter whose newest list of runs is older than one that this node has acted on, and when it first renewed
+    /// the lease after that.
+    outdated: Option<(NodeName, Option<BootTime>)>,
 }
 
 impl HeldSession {

@@ -153,7 +153,7 @@ pub async fn serve_session(
         sent: None,
         sent_members: None,
         sent_rules: None,
-        twin_since: None,
+        twin_refusals: None,
         rules: None,
         enforces: None,
         recorded: None,
@@ -182,8 +182,9 @@ struct SessionStream {
     sent_members: Option<(u64, u64)>,
     /// The period of leadership in which the node was last told the cluster's version of the rules, and that version.
     sent_rules: Option<(u64, u32)>,
-    /// Since when the node's requests have been refused, because another process renews a session of its name.
-    twin_since: Option<Instant>,
+    /// The first and the last time in a row that the node was refused, because another process renews a session of its
+    /// name.
+    twin_refusals: Option<(Instant, Instant)>,
     routes: RouteFeed,
     /// The newest version of the state machine's rules that the node knows. It is `None` until the node has reported
     /// it.
@@ -391,7 +392,7 @@ impl SessionStream {
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
         match duplicates::of(&self.control, &self.lease_task, &request, since).await {
-            Duplicate::None => self.twin_since = None,
+            Duplicate::None => self.twin_refusals = None,
             Duplicate::Perhaps => return None,
             Duplicate::Lives(why) => return Some(self.refuse_twin(&request, why)),
         }
@@ -414,7 +415,11 @@ impl SessionStream {
     /// Refuses the request of a second process. At first that may be the node itself, whose last beats were delayed. So
     /// it counts as a twin only once the other session has been renewed for a whole lease.
     fn refuse_twin(&mut self, request: &SessionRequest, why: String) -> LeaderWord {
-        let is_certain = self.twin_since.get_or_insert_with(Instant::now).elapsed() >= self.lease_task.lease;
+        let lease = self.lease_task.lease;
+        let earlier = self.twin_refusals.filter(|(_, last)| last.elapsed() < lease);
+        let first = earlier.map_or_else(Instant::now, |(first, _)| first);
+        self.twin_refusals = Some((first, Instant::now()));
+        let is_certain = first.elapsed() >= lease;
         if is_certain {
             self.control.twins.note(&self.node, &request.address, request.pid);
         }

@@ -172,7 +172,7 @@ impl ChildDriver {
     async fn fence(&mut self, scope: FenceScope) {
         let Some(victims) = self.table.victims(scope) else { return };
         if let Err(error) = self.guard.kill_below(victims).await {
-            tracing::error!(%error, "the node cannot find the children of its late guard, so it kills the guard");
+            tracing::error!(%error, "the node cannot kill the children of its late guard, so it kills the guard");
             self.handle_order(ChildOrder::KillGuard);
         }
     }

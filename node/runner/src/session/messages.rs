@@ -60,7 +60,7 @@ impl<P: Processes> Runner<P> {
                 if let SessionState::Held(session) = &mut self.state {
                     session.follow(&self.voters, &voter);
                     if changes.changed.session == session.id {
-                        session.note_list(&voter, changes.changed.index, self.processes.now());
+                        session.note_list(&voter, changes.changed.index);
                         self.act_on_changes(&changes, &all);
                     }
                 }
@@ -116,11 +116,7 @@ impl<P: Processes> Runner<P> {
         match message {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if let Some(end) = session.lease.answered(number) {
-                    // A voter that still leads a lease after it has sent an old list is not just a former leader.
-                    let sent = end.minus(self.times.lease);
-                    let is_behind =
-                        |(from, at): &(NodeName, BootTime)| *from == voter && at.plus(self.times.lease) < sent;
-                    if session.outdated.as_ref().is_some_and(is_behind) {
+                    if session.is_led_from_the_past(&voter, self.processes.now(), self.times.lease) {
                         return Err(RunnerError::WentBack("the leader's log ends before an order that this node has"));
                     }
                     session.renewed_at = Some(self.processes.now());
@@ -149,7 +145,7 @@ impl<P: Processes> Runner<P> {
                 self.session_over();
             }
             LeaderWord::Desired(desired) if desired.session == session.id => {
-                session.note_list(&voter, desired.index, self.processes.now());
+                session.note_list(&voter, desired.index);
                 self.act(&desired);
             }
             LeaderWord::Lacks { session: id, refused, expected } if id == session.id => {
@@ -193,12 +189,19 @@ impl<P: Processes> Runner<P> {
 
 impl HeldSession {
     /// Notes whether a voter's list of runs, which reflects the log up to `index`, is older than one from before.
-    fn note_list(&mut self, voter: &NodeName, index: u64, now: BootTime) {
+    fn note_list(&mut self, voter: &NodeName, index: u64) {
         if !self.runs.is_older(index) {
             self.outdated = None;
         } else if self.outdated.as_ref().is_none_or(|(from, _)| from != voter) {
-            self.outdated = Some((voter.clone(), now));
+            self.outdated = Some((voter.clone(), None));
         }
+    }
+
+    /// Notes that a voter has renewed the lease. Returns whether it has done so for a whole lease after sending an old
+    /// list. A former leader renews nothing, and one that is elected again sends a new list.
+    fn is_led_from_the_past(&mut self, voter: &NodeName, now: BootTime, lease: Duration) -> bool {
+        self.outdated.take_if(|(from, _)| from != voter);
+        self.outdated.as_mut().is_some_and(|(_, first)| first.get_or_insert(now).plus(lease) <= now)
     }
 
     /// Notes which voter is the leader. A new leader is sent all unconfirmed reports, because the old one may have lost

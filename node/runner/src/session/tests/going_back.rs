@@ -50,3 +50,18 @@ fn a_node_ends_if_it_gets_a_session_number_again() {
         assert!(matches!(world.ended().await, Err(RunnerError::WentBack(_))));
     });
 }
+
+#[test]
+fn a_former_leader_that_has_sent_an_old_list_may_lead_again_later() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        let former: NodeName = "n8".parse().unwrap();
+        let old = LeaderWord::Desired(Desired { session: FIRST, index: 4, run: vec![], end: vec![] });
+        world.from_voters.send(VoterEvent::Message(former.clone(), old)).await.unwrap();
+        world.pass(LEASE * 10).await;
+        let (session, number) = world.next_beat().await;
+        world.from_voters.send(VoterEvent::Message(former, LeaderWord::Answer { session, number })).await.unwrap();
+        tokio::time::sleep(BEAT).await;
+        assert!(!world.running.as_ref().unwrap().is_finished());
+    });
+}
