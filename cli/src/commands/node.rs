@@ -64,6 +64,7 @@ impl NodeCommand {
 struct ListedNode<'a> {
     #[serde(flatten)]
     row: &'a NodeRow,
+    #[serde(skip_serializing_if = "Option::is_none")]
     avoided: Option<&'a AvoidedNode>,
 }
 

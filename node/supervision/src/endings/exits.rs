@@ -307,7 +307,8 @@ impl Transition<'_> {
                 self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), start_delay);
             }
             None if self.cluster.follows(RULES_8) => {
-                self.start_again(path, cause, "nobody: its node gave it back", start_delay);
+                let owed = owed(&self.cluster, run).max(start_delay);
+                self.start_again(path, cause, "nobody: its node gave it back", owed);
                 self.reserve_on_drained_node(path, run);
             }
             _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", start_delay),
