@@ -57,7 +57,8 @@ impl Setup {
         let log_bytes = random.pick(&[2 << 10, 64 << 20]);
         let first_rules = if begins_older { random.pick(&RELEASED_RULES) } else { pando_supervision::RULES };
         // Released rules break the promises that only varied runs check.
-        let is_varied = !is_plain && !(begins_older && parts.is_empty());
+        let is_only_an_upgrade = begins_older && parts.is_empty();
+        let is_varied = !is_plain && !is_only_an_upgrade;
         let mut setup =
             Self { is_varied, parts: BTreeSet::new(), voters, machines, first_rules, log_bytes, web_start_ms: 0 };
         if is_varied {
