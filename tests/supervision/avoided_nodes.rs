@@ -141,3 +141,57 @@ fn each_repeated_loss_halves_the_pace_of_the_restarts() {
         world.settle();
     }
 }
+
+#[test]
+fn colocated_siblings_follow_a_child_that_is_given_back() {
+    for strategy in ["one_for_one", "one_for_all", "rest_for_one"] {
+        for given_back in [A, "/t/b"] {
+            let mut world = World::new(&["n1", "n2"]);
+            let head = format!("name = 't'\ncolocate = true\nstrategy = '{strategy}'");
+            world.apply(&written(&head, &[("a", ""), ("b", "")]));
+            world.change(Change::Restart(path(given_back))).unwrap();
+            await_next_run(&mut world, given_back);
+            assert_eq!(give_back(&mut world, given_back), "n1");
+            world.settle();
+            assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"], "{strategy} {given_back}");
+            assert_eq!(world.charged("/t"), 0);
+        }
+    }
+}
+
+#[test]
+fn a_group_leaves_the_node_that_gives_its_first_member_back() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.change(Change::Apply(written("name = 't'\nstrategy = 'one_for_all'", &[("a", ""), ("b", "")]))).unwrap();
+    assert_eq!(give_back(&mut world, A), "n1");
+    world.settle();
+    assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
+}
+
+/// Lets n1 work until the child has a new run that has not started.
+fn await_next_run(world: &mut World, text: &str) {
+    let node = "n1".parse().unwrap();
+    let old = world.run(text).unwrap().incarnation;
+    while world.run(text).is_none_or(|run| run.incarnation == old) {
+        if !world.sim.deliver_one(&node).unwrap() {
+            world.sim.act(&node).unwrap();
+            world.sim.start_due(&node).unwrap();
+            world.sim.behave(&node);
+            assert!(!world.sim.runners[&node].outbox.is_empty(), "{text} gets no new run");
+        }
+    }
+}
+
+#[test]
+fn colocated_siblings_keep_running_if_no_healthy_node_can_take_them() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.apply(&written("name = 't'\ncolocate = true", &[("a", ""), ("b", "")]));
+    report_disk(&mut world, "n2");
+    let sibling = world.run("/t/b").unwrap().incarnation;
+    world.change(Change::Restart(path(A))).unwrap();
+    await_next_run(&mut world, A);
+    give_back(&mut world, A);
+    world.settle();
+    assert_eq!(world.node_of(A).unwrap(), "n1");
+    assert_eq!(world.run("/t/b").unwrap().incarnation, sibling);
+}

@@ -218,6 +218,20 @@ fn a_group_does_not_leave_without_room_for_a_temporary_member_that_has_not_start
 }
 
 #[test]
+fn a_move_keeps_room_for_a_temporary_child_whose_supervisor_starts_it_again() {
+    let mut world = only_n1(2);
+    let inner = nested("in", |_, _| {}, vec![with_restart("once", Restart::Temporary)]);
+    let mut spec = tree("g", |root| root.strategy = Strategy::OneForAll, vec![permanent("a"), inner]);
+    spec.root.colocate = true;
+    world.change(Change::Apply(spec)).unwrap();
+    world.advance_to_assigned("/g/in/once");
+    world.join("n2", 2, &[]);
+    drain(&mut world, "n1");
+    let process = world.sim.cluster.process(&"/g/in/once".parse().unwrap()).unwrap();
+    assert_eq!(process.reservation.as_ref().map(|place| place.node.as_str()), Some("n2"));
+}
+
+#[test]
 fn a_temporary_child_that_stands_before_those_that_leave_ends_with_them() {
     let mut world = only_n1(2);
     let children = vec![with_restart("once", Restart::Temporary), permanent("c")];

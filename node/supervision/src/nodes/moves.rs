@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::{Restart, Strategy};
 
 use crate::placement::choice::{choose, has_reservation};
@@ -25,7 +25,7 @@ use crate::state::queries::{
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
 use crate::state::transition::Transition;
 use crate::state::turns::{Obstacle, awaited_files, leaves_in_turn, own_obstacle};
-use crate::versions::{RULES_3, RULES_6, RULES_7};
+use crate::versions::{RULES_3, RULES_6, RULES_7, RULES_8};
 
 impl Transition<'_> {
     /// Moves runs off drained nodes. It tries only the runs for which another node has enough free slots.
@@ -223,9 +223,25 @@ impl Transition<'_> {
     }
 
     fn gather(&mut self, by: &Path) {
-        let Some(whole) = ColocatedSet::of(&self.cluster, by) else { return };
-        let Some((node, session)) = whole.destination() else { return };
-        let is_there = |run: &Run| run.node == node && run.session == session;
+        if let Some((node, session)) = ColocatedSet::of(&self.cluster, by).and_then(|whole| whole.destination()) {
+            self.move_colocated(by, &node, session);
+        }
+    }
+
+    /// Moves a child that was given back and its colocated siblings to a node that is not avoided, if one can take them
+    /// all. Otherwise the siblings would tie the child to the node that cannot start it.
+    pub(super) fn move_to_healthy_node(&mut self, path: &Path) {
+        let Some(by) = colocated_by(&self.cluster, path).filter(|_| is_to_run(&self.cluster, path)) else { return };
+        let whole = ColocatedSet::even_if_none_runs(&self.cluster, &by);
+        if let Some((node, session)) = whole.and_then(|whole| whole.healthy_destination()) {
+            self.move_colocated(&by, &node, session);
+        }
+    }
+
+    /// Reserves slots on a node for all children below the colocated supervisor `by`, and stops their runs elsewhere.
+    fn move_colocated(&mut self, by: &Path, node: &NodeName, session: SessionId) {
+        let Some(whole) = ColocatedSet::even_if_none_runs(&self.cluster, by) else { return };
+        let is_there = |run: &Run| run.node == *node && run.session == session;
         let leaving: Vec<Path> =
             whole.running.iter().filter(|(_, run)| !is_there(run)).map(|(path, _)| path.clone()).collect();
         let along = taken_along(&self.cluster, leaving.iter());
@@ -235,8 +251,8 @@ impl Transition<'_> {
         };
         let needing: Vec<Path> =
             whole.needing.iter().map(|(path, _)| path).filter(|path| needs_room(path)).cloned().collect();
-        let waits_in_turn: Vec<Path> =
-            needing.iter().filter(|path| is_placed_in_turn(&self.cluster, path)).cloned().collect();
+        let waits_in_turn = needing.iter().filter(|path| !leaving.is_empty() && is_placed_in_turn(&self.cluster, path));
+        let waits_in_turn: Vec<Path> = waits_in_turn.cloned().collect();
         for path in &needing {
             self.reserve(path, node.clone(), session);
         }
@@ -333,6 +349,10 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
         unstarted.sort();
         unstarted.dedup();
+    }
+    // A temporary child in `needing` starts again with its supervisor in any case, so it must keep its reservation.
+    if cluster.follows(RULES_8) {
+        unstarted.retain(|path| !needing.contains(path));
     }
     MovePlan { unstarted, leaving, needing: needing.into_iter().collect() }
 }

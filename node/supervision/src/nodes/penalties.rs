@@ -73,5 +73,6 @@ impl Transition<'_> {
         self.penalize(name, &format!("it could not start {path} in time: {why}"));
         self.end_keeping_copy(path, run, RunEnd::NeverStarted);
         self.stop_next_run(path, name, id);
+        self.move_to_healthy_node(path);
     }
 }

@@ -45,6 +45,12 @@ impl<'a> ColocatedSet<'a> {
     /// Collects the processes below the colocated supervisor `by`. Returns `None` if they need not move to a common
     /// node, because none of them runs or the supervisor is about to stop.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
+        let runs = entries_within(&cluster.members, by).any(|(path, _)| cluster.run(path).is_some());
+        if runs { Self::even_if_none_runs(cluster, by) } else { None }
+    }
+
+    /// Collects the processes below the colocated supervisor `by`. Returns `None` if the supervisor is about to stop.
+    pub fn even_if_none_runs(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         if !goes_on(cluster, by) || is_taken_down_with(cluster, by) {
             return None;
         }
@@ -55,9 +61,6 @@ impl<'a> ColocatedSet<'a> {
         let below: Vec<Path> = all.into_iter().filter(|path| cluster.process(path).is_some()).collect();
         let running: Vec<(Path, &Run)> =
             below.iter().filter_map(|path| Some((path.clone(), cluster.run(path)?))).collect();
-        if running.is_empty() {
-            return None;
-        }
         let starts = |path: &Path| is_to_run(cluster, path) && !has_its_last_run(cluster, path);
         let mut needing: BTreeSet<Path> = below.into_iter().filter(starts).collect();
         needing.extend(taken_along(cluster, running.iter().map(|(path, _)| path)));
@@ -80,6 +83,18 @@ impl<'a> ColocatedSet<'a> {
             (std::cmp::Reverse(staying(name)), rank(self.cluster, name, node, &all, (0, 0)))
         });
         let (name, node) = best.filter(|(name, _)| staying(name) < self.running.len())?;
+        Some((name.clone(), node.current?))
+    }
+
+    /// The best node that is not avoided and can take all these colocated processes now.
+    pub fn healthy_destination(&self) -> Option<(NodeName, SessionId)> {
+        if self.awaits.is_some() {
+            return None;
+        }
+        let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();
+        let healthy = self.cluster.nodes.iter().filter(|(_, node)| !node.is_avoided(self.cluster.head.now));
+        let fitting = healthy.filter(|(name, node)| self.obstacle(name, node).is_none());
+        let (name, node) = fitting.min_by_key(|(name, node)| rank(self.cluster, name, node, &all, (0, 0)))?;
         Some((name.clone(), node.current?))
     }
 

@@ -472,9 +472,12 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
             .any(|event| event.kind == EventKind::ChildFailed && event.path.as_ref() == Some(path));
         let class = member.last_cause().and_then(|chain| chain.innermost()).map(|cause| cause.class);
         let has_finished = member.restart == Restart::Transient && class == Some(CauseClass::Normal);
+        // A child that one spec has removed and a later one has added is new, and a drained node gets no new children.
+        let is_added_again = member.is_postponed() && before.run(path).is_some();
         let is_given_up = has_failed
             || (has_finished && has_its_turn(before, after, path))
             || is_new_spare(before, after, path)
+            || is_added_again
             || member.restart == Restart::Temporary
             || !is_drained(after, node)
             || is_held_or_removed(after, path);
