@@ -92,6 +92,29 @@ async fn children_that_use_the_processor_in_every_slot_cost_no_lease() {
     assert!(cluster.node_rows().await.iter().all(|node| node.losses == 0));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long load` runs it"]
+async fn a_thousand_cron_jobs_at_one_time_cost_no_lease_and_no_child() {
+    let _alone = crate::MACHINE.lock().await;
+    let flags = vec!["--slots=2000".into()];
+    let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::shipped_timers() }).await;
+    cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
+    let before = cluster.row("/t/a").await.pid;
+    let done = cluster.folder().join("done");
+    std::fs::create_dir(&done).unwrap();
+    let job = |number| {
+        format!(
+            "[[children]]\nid = 'j{number}'\ncron = '*/10 * * * * *'\ncommand = ['touch', '{number}']\ncwd = {done:?}\n"
+        )
+    };
+    cluster.apply(&format!("name = 'jobs'\n{}", String::from_iter((0..1_000).map(job)))).await;
+
+    let finished = async || std::fs::read_dir(&done).unwrap().count();
+    wait_until("all jobs to run", SOON * 4, finished, |count| *count == 1_000).await;
+    assert_eq!(cluster.row("/t/a").await.pid, before);
+    assert_eq!(cluster.node_rows().await[0].losses, 0);
+}
+
 /// Linux does so only with autogroups, and only outside of a cgroup with the CPU controller.
 fn shares_the_processor_between_sessions() -> bool {
     let read = |file| std::fs::read_to_string(file).unwrap_or_default();

@@ -66,6 +66,15 @@ fn a_cron_job_does_not_go_to_a_node_whose_link_flaps() {
 }
 
 #[test]
+fn the_cluster_recovers_without_a_node_whose_fault_never_heals() {
+    for fault in ["freeze:n4", "power:leader", "flap:n2:2500"] {
+        let faults = format!("100+forever:{fault} 300+2500:isolate:all");
+        let trace = simulate(&format!("--parts group --seeds 3 --seconds 1 --faults {faults}"));
+        assert_in_order(&trace, &["only faults that never heal are left", "all is well"]);
+    }
+}
+
+#[test]
 fn incarnations_grow_after_a_restore_and_a_twin_stops() {
     for disaster in ["restore", "rollback", "twin"] {
         let trace = simulate(&format!("--parts {disaster},every-node --seeds 3 --seconds 1 --faults 0+100:kill:n4"));

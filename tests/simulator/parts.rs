@@ -19,6 +19,7 @@ pub const MEMBER: &str = "member";
 /// The program of jobs. It succeeds after a moment.
 pub const JOB: &str = "job";
 pub const KEPT: &str = "/kept/kept";
+pub const EVERY_NODE: &str = "/every-node/";
 pub const CRON_JOB: &str = "/cron/job";
 /// The children that are spawned from the template.
 pub const SPAWNED: [&str; 2] = ["/template/session/alice", "/template/session/bob"];

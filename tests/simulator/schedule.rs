@@ -10,6 +10,9 @@ use crate::random::Random;
 /// The latest end of a written fault, in milliseconds.
 const LATEST_END_MS: u64 = 600_000;
 
+/// The duration of a fault that never heals. It is written as `forever`.
+pub const FOREVER: u64 = u64::MAX / 2;
+
 /// The longest fsync of a disk without a fault.
 pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
 
@@ -73,6 +76,10 @@ impl Setup {
 
     pub fn has(&self, part: Part) -> bool {
         self.parts.contains(&part)
+    }
+
+    fn has_disaster(&self) -> bool {
+        [Part::Restore, Part::Rollback, Part::Twin].into_iter().any(|part| self.has(part))
     }
 }
 
@@ -189,7 +196,7 @@ pub struct Fault {
     pub value: u64,
 }
 
-/// Draws the faults of a seed. All of them end within `seconds`. If `only` is empty, the seed chooses the kinds.
+/// Draws the faults of a seed. All but one end within `seconds`. If `only` is empty, the seed chooses the kinds.
 pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
     use FaultKind::*;
     let mut random = Random::new(seed, 3);
@@ -223,22 +230,20 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
             1..=3 if kind != Transfer => Target::Leader,
             _ => Target::Machine(random.within(0..machines) as usize),
         };
-        let value = match kind {
-            Cut | OneWay => random.within(1..machines + 1),
-            Loss => random.pick(&[1, 3, 10]),
-            Thin => random.pick(&[10, 30, 100]),
-            SlowDisk => random.pick(&[40, 120, 250]),
-            ClockJump => random.pick(&[2, 7_200]),
-            Large => random.pick(&[200, 1_000]),
-            Update => random.pick(&[1, 2]),
-            Flap => random.pick(&[400, 2_500, 6_500]),
-            Starve => random.pick(&[20, 100, 400]),
-            _ => 0,
-        };
+        let value = kind.draw_value(&mut random, machines);
         faults.push(Fault { at, lasts, kind, target, value });
         if kind == Thin {
             faults.push(Fault { at: at + lasts / 8, lasts: 1, kind: Large, target, value: 1_000 });
         }
+    }
+    // A change of the members or a disaster needs all machines.
+    let needs_all = setup.has_disaster() || faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote));
+    if setup.is_varied && only.is_empty() && !needs_all && random.percent(40) {
+        let kind = random.pick(&[Power, Kill, Pause, Isolate, Cut, OneWay, Flap, Starve, SlowDisk, Freeze, Freeze]);
+        let target = random.pick(&[Target::Leader, Target::Machine(0), Target::Machine(machines as usize - 1)]);
+        let at = random.within(0..end * 3 / 4);
+        let value = kind.draw_value(&mut random, machines);
+        faults.push(Fault { at, lasts: FOREVER, kind, target, value });
     }
     faults.sort_by_key(|fault| fault.at);
     faults
@@ -252,7 +257,8 @@ impl fmt::Display for Fault {
             Target::Leader => "leader".into(),
             Target::All => "all".into(),
         };
-        write!(f, "{}+{}:{kind}:{target}", self.at, self.lasts)?;
+        let lasts = if self.heals() { self.lasts.to_string() } else { "forever".into() };
+        write!(f, "{}+{lasts}:{kind}:{target}", self.at)?;
         if self.value > 0 { write!(f, ":{}", self.value) } else { Ok(()) }
     }
 }
@@ -270,12 +276,13 @@ impl FromStr for Fault {
                 machine => Target::Machine(machine.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)?),
             };
             let value = parts.next().map_or(Some(0), |value| value.parse().ok())?;
-            let fault = Self { at: at.parse().ok()?, lasts: lasts.parse().ok()?, kind, target, value };
+            let lasts = if lasts == "forever" { FOREVER } else { lasts.parse().ok()? };
+            let fault = Self { at: at.parse().ok()?, lasts, kind, target, value };
             parts.next().is_none().then_some(fault)
         };
         let fault = parse().ok_or_else(|| format!("write a fault like 500+3000:slow-disk:n2:120; {}", all_kinds()))?;
         match fault.kind.largest_value() {
-            _ if fault.lasts == 0 || fault.at.saturating_add(fault.lasts) > LATEST_END_MS => {
+            _ if fault.lasts == 0 || fault.last_change() > LATEST_END_MS => {
                 Err(format!("a fault must last at least 1 ms, and end within {LATEST_END_MS} ms"))
             }
             0 if fault.value > 0 => Err("this kind takes no number: remove it".into()),
@@ -288,6 +295,16 @@ impl FromStr for Fault {
 }
 
 impl Fault {
+    /// Whether the fault ever ends.
+    pub fn heals(&self) -> bool {
+        self.lasts != FOREVER
+    }
+
+    /// When the fault ends, or when it begins if it never heals.
+    pub fn last_change(&self) -> u64 {
+        if self.heals() { self.at.saturating_add(self.lasts) } else { self.at }
+    }
+
     /// How many machines a cluster needs for this fault.
     pub fn needed_machines(&self) -> usize {
         let other = if matches!(self.kind, FaultKind::Cut | FaultKind::OneWay) { self.value as usize } else { 0 };
@@ -296,6 +313,21 @@ impl Fault {
 }
 
 impl FaultKind {
+    fn draw_value(self, random: &mut Random, machines: u64) -> u64 {
+        match self {
+            Self::Cut | Self::OneWay => random.within(1..machines + 1),
+            Self::Loss => random.pick(&[1, 3, 10]),
+            Self::Thin => random.pick(&[10, 30, 100]),
+            Self::SlowDisk => random.pick(&[40, 120, 250]),
+            Self::ClockJump => random.pick(&[2, 7_200]),
+            Self::Large => random.pick(&[200, 1_000]),
+            Self::Update => random.pick(&[1, 2]),
+            Self::Flap => random.pick(&[400, 2_500, 6_500]),
+            Self::Starve => random.pick(&[20, 100, 400]),
+            _ => 0,
+        }
+    }
+
     /// This is 0 if the kind takes no number.
     fn largest_value(self) -> u64 {
         match self {

@@ -1,48 +1,36 @@
-//! One run: starts a cluster, applies the faults of a schedule, heals everything and waits until all is well.
+//! One run: starts a cluster, applies the faults of a schedule, and waits until all is well again.
 
 mod disasters;
+mod recovery;
 
 use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_node_consensus::control::Control;
 use pando_protocol::client::certs::Authority;
 use pando_protocol::client::identity::Role;
 
+use self::recovery::Phase;
 use crate::availability::Availability;
 use crate::books::Books;
-use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN};
+use crate::clients::Clients;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
-use crate::parts::{KEPT, PATIENCE_MS, Part, WEB_WORKERS};
+use crate::parts::Part;
 use crate::random::Random;
 use crate::requests::Requests;
 use crate::safety::Safety;
 use crate::schedule::{Fault, FaultKind, Setup, Target, WAN_SCALE};
 use crate::serving::Serving;
 use crate::starts::Starts;
-use crate::surroundings::{Played, PlayedDisk, now, scaled, shared, trace, violate};
-use crate::{c_library, mail, planned};
+use crate::surroundings::{Played, PlayedDisk, now, shared, trace};
+use crate::{c_library, planned};
 
-/// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
-const RECOVERY_MS: u64 = 15_000;
 /// A client sends a message this often while the faults last.
 const SEND_EVERY_MS: u64 = 150;
 
 /// The starts of children are checked this often.
 const STARTS_EVERY_MS: u64 = 10;
-
-/// What a run waits for while no fault is in effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// All nodes are up.
-    Joining,
-    /// All children run, too.
-    Starting,
-    /// All messages are handled and the budget of the crashing child is spent, too.
-    Recovering,
-}
 
 struct World {
     setup: Setup,
@@ -72,12 +60,10 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
     world.availability.forget_the_past();
     let copies = Vec::from_iter(world.machines.iter().map(Machine::image));
     let (began, mut random) = (now(), Random::new(seed, 5));
-    let end = faults.iter().map(|fault| fault.at + fault.lasts).fold(seconds * 1_000, u64::max);
+    let end = faults.iter().map(Fault::last_change).fold(seconds * 1_000, u64::max);
     for time in (0..=end).take_while(|_| shared().violation.is_none()) {
         faults.iter().filter(|fault| fault.at == time).for_each(|fault| world.begin(*fault));
-        let has_ended = world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0;
-        let flaps = |fault: &Fault| fault.kind == FaultKind::Flap && (time - fault.at).is_multiple_of(fault.value);
-        if has_ended || world.active.iter().any(|(_, fault, _)| flaps(fault)) {
+        if world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0 {
             world.apply_conditions();
         }
         if world.setup.is_varied {
@@ -93,9 +79,9 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
         }
         world.step(true);
     }
-    trace("all faults have ended");
+    trace(if world.active.is_empty() { "all faults have ended" } else { "only faults that never heal are left" });
     world.run_until_well(Phase::Recovering);
-    if shared().violation.is_none() {
+    if shared().violation.is_none() && world.active.is_empty() {
         world.play_disaster(&copies);
     }
     // Nodes have nothing to say at their end, and the process exits next.
@@ -137,6 +123,12 @@ impl World {
     }
 
     fn step(&mut self, is_sending: bool) {
+        let flaps = |(end, fault, _): &(u64, Fault, usize)| {
+            fault.kind == FaultKind::Flap && (now() + fault.lasts - end).is_multiple_of(fault.value)
+        };
+        if self.active.iter().any(flaps) {
+            self.apply_conditions();
+        }
         {
             let mut shared = shared();
             shared.now += 1;
@@ -163,78 +155,6 @@ impl World {
                 self.starts.check(&self.setup, &self.machines, &self.availability, cluster);
             }
         }
-    }
-
-    fn run_until_well(&mut self, phase: Phase) {
-        // The workers of a pool may have to start one after the other.
-        let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
-        let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
-        let mut deadline = now() + scaled(RECOVERY_MS) + starts + patience;
-        while shared().violation.is_none() {
-            let Some(missing) = self.what_is_missing(phase) else {
-                trace("all is well");
-                let state = self.safety.newest().filter(|_| !self.has_disaster);
-                return state.into_iter().for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
-            };
-            deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + scaled(RECOVERY_MS)));
-            if now() >= deadline {
-                violate("the cluster recovers", missing);
-            }
-            (0..20).for_each(|_| self.step(false));
-        }
-    }
-
-    /// When the last message that was lost in a trial may be tried again, if any waits for that.
-    fn end_of_pauses(&self) -> Option<u64> {
-        let (_, cluster) = self.safety.newest()?;
-        let pauses = cluster.mail.values().flat_map(|mailbox| {
-            let was_tried = |number: &u64| {
-                let record = mailbox.messages.get(*number).and_then(|message| message.failure_record.as_ref());
-                record.is_some_and(|record| record.node_losses >= mailbox.spec.max_node_losses)
-            };
-            mailbox.queues.delayed.iter().filter(move |(_, number)| was_tried(number)).map(|(until, _)| *until)
-        });
-        // Cluster time stands still in an idle cluster, so each pause counts only when it is first seen.
-        let end = pauses.max().filter(|end| self.longest_pause.replace(*end) != *end)?;
-        Some(now() + end.saturating_sub(cluster.head.now).as_millis() as u64)
-    }
-
-    fn what_is_missing(&self, phase: Phase) -> Option<String> {
-        let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
-        let children =
-            self.machines.iter().flat_map(|machine| &machine.guard).flat_map(|guard| guard.children.values());
-        let (steady, ending): (Vec<_>, Vec<_>) = children.partition(|child| child.serves(now()));
-        let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(self.machines.len())).sum();
-        let is_kept_lost = self.may_lose_kept_child
-            && steady.iter().all(|child| child.path != KEPT)
-            && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
-        let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost);
-        let up = cluster.nodes.values().filter(|node| node.current.is_some()).count();
-        let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
-        let is_current = |machine: &&Machine| {
-            let applied = |control: &Control| control.published.borrow().applied;
-            machine
-                .control()
-                .is_some_and(|control| control.votes() && applied(control).is_some_and(|id| id.index == newest))
-        };
-        let voters = self.machines.iter().filter(is_current).count();
-        let (crashes, is_last) = (self.books.crashes, phase == Phase::Recovering);
-        Some(match () {
-            () if up < self.machines.len() || !self.machines.iter().all(Machine::is_active) => {
-                format!("{up} nodes are up")
-            }
-            () if voters < self.setup.voters => format!("{voters} voters have caught up"),
-            () if phase == Phase::Joining => return None,
-            () if steady.len() != wanted => format!("{} of {wanted} children run", steady.len()),
-            () if planned::is_under_way(cluster) => "planned work has not finished".into(),
-            () if !self.clients.is_idle() => "a client still waits".into(),
-            () if waiting > 0 => format!("{waiting} messages are not handled"),
-            () if is_last && crashes <= MAX_RESTARTS => {
-                format!("a budget of {MAX_RESTARTS} ended after {crashes} crashes")
-            }
-            () if is_last && !ending.is_empty() => format!("{} still runs", ending[0].path),
-            () => return None,
-        })
     }
 
     fn begin(&mut self, fault: Fault) {

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::Incarnation;
 use pando_supervision::{Cluster, backup};
 
-use super::{Phase, World};
+use super::World;
+use super::recovery::Phase;
 use crate::durable::Image;
 use crate::machine::{FIRST_WALL_MS, Machine};
 use crate::parts::Part;

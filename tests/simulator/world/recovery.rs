@@ -1,0 +1,140 @@
+//! Waits until a cluster is well. A machine whose fault never heals is *broken*, and the cluster must do without it.
+
+use std::collections::BTreeSet;
+
+use pando_node_consensus::control::Control;
+use pando_supervision::Cluster;
+
+use super::World;
+use crate::children::Child;
+use crate::clients::{MAX_RESTARTS, STEADY_CHILDREN};
+use crate::machine::Machine;
+use crate::parts::{EVERY_NODE, KEPT, PATIENCE_MS, Part, WEB_WORKERS};
+use crate::surroundings::{now, scaled, shared, trace, violate};
+use crate::{mail, planned};
+
+/// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
+const RECOVERY_MS: u64 = 15_000;
+
+/// What a run waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// All nodes are up.
+    Joining,
+    /// All children run, too.
+    Starting,
+    /// All messages are handled and the budget of the crashing child is spent, too.
+    Recovering,
+}
+
+impl World {
+    pub(super) fn run_until_well(&mut self, phase: Phase) {
+        // The workers of a pool may have to start one after the other.
+        let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
+        let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
+        let mut deadline = now() + scaled(RECOVERY_MS) + starts + patience;
+        while shared().violation.is_none() {
+            let Some(missing) = self.what_is_missing(phase) else {
+                trace("all is well");
+                let state = self.safety.newest().filter(|_| !self.has_disaster);
+                return state.into_iter().for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
+            };
+            deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + scaled(RECOVERY_MS)));
+            if now() >= deadline {
+                violate("the cluster recovers", missing);
+            }
+            (0..20).for_each(|_| self.step(false));
+        }
+    }
+
+    /// When the last message that was lost in a trial may be tried again, if any waits for that.
+    fn end_of_pauses(&self) -> Option<u64> {
+        let (_, cluster) = self.safety.newest()?;
+        let pauses = cluster.mail.values().flat_map(|mailbox| {
+            let was_tried = |number: &u64| {
+                let record = mailbox.messages.get(*number).and_then(|message| message.failure_record.as_ref());
+                record.is_some_and(|record| record.node_losses >= mailbox.spec.max_node_losses)
+            };
+            mailbox.queues.delayed.iter().filter(move |(_, number)| was_tried(number)).map(|(until, _)| *until)
+        });
+        // Cluster time stands still in an idle cluster, so each pause counts only when it is first seen.
+        let end = pauses.max().filter(|end| self.longest_pause.replace(*end) != *end)?;
+        Some(now() + end.saturating_sub(cluster.head.now).as_millis() as u64)
+    }
+
+    fn what_is_missing(&self, phase: Phase) -> Option<String> {
+        let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
+        let is_up = |machine: &Machine| {
+            machine.is_active() && cluster.nodes.get(machine.name()).is_some_and(|node| node.current.is_some())
+        };
+        if let Some(machine) = self.unbroken_machines().find(|machine| !is_up(machine)) {
+            return Some(format!("{} is not up", machine.name()));
+        }
+        let is_current = |machine: &&Machine| {
+            let applied = |control: &Control| control.published.borrow().applied;
+            machine
+                .control()
+                .is_some_and(|control| control.votes() && applied(control).is_some_and(|id| id.index == newest))
+        };
+        let voters = self.unbroken_machines().filter(is_current).count();
+        if voters < (0..self.setup.voters).filter(|voter| !self.is_broken(*voter)).count() {
+            return Some(format!("{voters} voters have caught up"));
+        }
+        if phase == Phase::Joining {
+            return None;
+        }
+        self.missing_children(cluster).or_else(|| self.unfinished_work(cluster, phase))
+    }
+
+    fn missing_children(&self, cluster: &Cluster) -> Option<String> {
+        let machines = self.unbroken_machines().count();
+        let mut steady = Vec::from_iter(self.unbroken_machines().flat_map(children_on));
+        // A broken machine may keep the children that the cluster knows to be there.
+        for machine in (0..self.machines.len()).filter(|index| self.is_broken(*index)) {
+            let counts = |child: &&Child| {
+                let run = cluster.run(&child.path.parse().expect("a path"));
+                run.is_some_and(|run| run.incarnation == child.incarnation) && !child.path.starts_with(EVERY_NODE)
+            };
+            steady.extend(children_on(&self.machines[machine]).filter(counts));
+        }
+        steady.retain(|child| child.serves(now()));
+        let is_kept_lost = (self.may_lose_kept_child || !self.active.is_empty())
+            && steady.iter().all(|child| child.path != KEPT)
+            && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
+        let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(machines)).sum();
+        let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost);
+        let paths = BTreeSet::from_iter(steady.iter().map(|child| child.path.as_str()));
+        (steady.len() != wanted).then(|| format!("{} of {wanted} children run: {paths:?}", steady.len()))
+    }
+
+    fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
+        let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
+        let crashes = self.books.crashes;
+        if planned::is_under_way(cluster) {
+            Some("planned work has not finished".into())
+        } else if !self.clients.is_idle() {
+            Some("a client still waits".into())
+        } else if waiting > 0 {
+            Some(format!("{waiting} messages are not handled"))
+        } else if phase != Phase::Recovering {
+            None
+        } else if crashes <= MAX_RESTARTS {
+            Some(format!("a budget of {MAX_RESTARTS} ended after {crashes} crashes"))
+        } else {
+            let ending = self.unbroken_machines().flat_map(children_on).find(|child| !child.serves(now()));
+            ending.map(|child| format!("{} still runs", child.path))
+        }
+    }
+
+    fn is_broken(&self, machine: usize) -> bool {
+        self.active.iter().any(|(_, _, index)| *index == machine)
+    }
+
+    fn unbroken_machines(&self) -> impl Iterator<Item = &Machine> {
+        (0..self.machines.len()).filter(|index| !self.is_broken(*index)).map(|index| &self.machines[index])
+    }
+}
+
+fn children_on(machine: &Machine) -> impl Iterator<Item = &Child> {
+    machine.guard.iter().flat_map(|guard| guard.children.values())
+}
