@@ -9,7 +9,7 @@ use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ProcessSpec, Restart};
 use pando_supervision::cluster::{
-    Cluster, DownReason, Group, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
+    Cluster, DownReason, Group, Member, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
 };
 use pando_supervision::{Applied, Command, Done, Event, EventKind};
 
@@ -338,7 +338,9 @@ fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(
     }
     let lost = step.before.members.keys().filter(|path| step.before.run(path).is_some_and(|run| run.delay.is_zero()));
     let (mut free, mut held) = (0, Vec::new());
-    for path in lost.filter(|path| !started_anew(applied, path)) {
+    // A child that a spec has added again starts as a new one.
+    let is_new = |path: &Path| step.before.member(path).is_some_and(Member::is_postponed);
+    for path in lost.filter(|path| !started_anew(applied, path) && !is_new(path)) {
         let (old, process) = (step.before.run(path), step.after.process(path));
         match process.map(|process| &process.phase) {
             // Where a group was taken down that is one no more, all of it waits for one delay. What waits for other nodes to come back
