@@ -100,8 +100,9 @@ impl<P: Processes> Runner<P> {
             return Err(RunnerError::Twin(why.clone()));
         }
         if let LeaderWord::Refused { why, .. } | LeaderWord::Twin { why } = message {
-            // The node repeats its session request until it is granted, so log a refusal only if its reason is new.
-            if self.refusal.as_ref() != Some(&why) {
+            // The node repeats its session request until it is granted, so log a refusal only if its reason is new. A
+            // refusal that arrives during a session answers an old request, and names this very process as the twin.
+            if matches!(self.state, SessionState::Asking(_)) && self.refusal.as_ref() != Some(&why) {
                 tracing::error!(why, "no session is granted");
                 self.refusal = Some(why);
             }
