@@ -268,6 +268,11 @@ pub enum FromGuard {
         /// The run.
         run: RunId,
     },
+    /// The run did not start and never will, because its reaper got no processor time within the lease.
+    TooLate {
+        /// The run.
+        run: RunId,
+    },
     /// A signal ended the main process, and other processes of the run remain. Those keep running until the node stops
     /// or kills the run.
     MainEnded {
@@ -390,4 +395,6 @@ pub enum FromReaper {
     MainEnded,
     /// All processes of the run are gone. This is the reaper's last message.
     Ended(RunEnding),
+    /// See [`FromGuard::TooLate`]. This is the reaper's only message.
+    TooLate,
 }

@@ -92,6 +92,9 @@ fn reap(setup: &ReaperSetup<'_>) {
     // on a disk, the pipe would stay open and the cleanup would not start.
     let _ = rustix::stdio::dup2_stdout(setup.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
+    if setup.not_after.is_some_and(|end| end <= BootTime::now()) {
+        return send_to_guard(setup.socket, &FromReaper::TooLate, Vec::new());
+    }
     let Confinement { cgroup, limits, .. } = setup.order.confinement.as_ref();
     let mut ending = match Reaper::begin(setup) {
         Ok(reaper) => reaper.watch(cgroup.as_ref()),
@@ -139,9 +142,6 @@ struct Reaper<'a> {
 
 impl<'a> Reaper<'a> {
     fn begin(setup: &ReaperSetup<'a>) -> Result<Self, String> {
-        if setup.not_after.is_some_and(|end| end <= BootTime::now()) {
-            return Err("the machine was too busy to start it within the lease".into());
-        }
         let program = PreparedProgram::prepare(setup.order, setup.output)?;
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))

@@ -196,6 +196,11 @@ impl GuardRules {
             GuardInput::Reaper(run, FromReaper::Started { pid }) => self.started(run, pid),
             GuardInput::Reaper(run, FromReaper::MainEnded) => self.notify_node(FromGuard::MainEnded { run }),
             GuardInput::Reaper(run, FromReaper::Ended(ending)) => self.ended(run, ending),
+            GuardInput::Reaper(run, FromReaper::TooLate) => {
+                if self.remove_run(run).is_some() {
+                    self.notify_node(FromGuard::TooLate { run });
+                }
+            }
             GuardInput::NoReaper(run, why) => {
                 let how = EndedHow::StartFailed(why);
                 self.ended(run, RunEnding::without_details(how, false));
@@ -472,9 +477,9 @@ impl GuardRules {
         }
     }
 
-    fn ended(&mut self, run: RunId, mut ending: RunEnding) {
+    fn remove_run(&mut self, run: RunId) -> Option<GuardedRun> {
         self.take_limit(run);
-        let Some(known) = self.runs.remove(&run) else { return };
+        let known = self.runs.remove(&run)?;
         if let Some(at) = known.deadline() {
             self.deadlines.remove(&(at, run));
         }
@@ -483,6 +488,11 @@ impl GuardRules {
         }
         self.lost.remove(&run);
         self.surviving_runs -= usize::from(known.survives_disconnect);
+        Some(known)
+    }
+
+    fn ended(&mut self, run: RunId, mut ending: RunEnding) {
+        let Some(known) = self.remove_run(run) else { return };
         // The guard sends SIGKILL to the main process directly, which may happen before the reaper has read the kill
         // order. The reaper then does not know that Pando killed the run, so correct its report.
         ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);

@@ -68,6 +68,14 @@ fn nothing_starts_without_a_session_or_for_one_that_is_not_the_newest() {
 }
 
 #[test]
+fn a_run_whose_reaper_comes_too_late_is_reported_once_and_forgotten() {
+    let mut rules = guarded();
+    let actions = rules.step(at(1), GuardInput::Reaper(run(1), FromReaper::TooLate));
+    assert_eq!(actions, [GuardAction::NotifyNode(FromGuard::TooLate { run: run(1) })]);
+    assert_eq!(rules.step(at(2), GuardInput::ReaperGone(run(1))), []);
+}
+
+#[test]
 fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
     let mut rules = guarded();
     let actions = rules.step(at(1000), renew(SESSION, 9000));

@@ -424,7 +424,11 @@ impl RunTable {
     }
 
     fn dispatch_guard_message(&mut self, message: FromGuard, outbox: &mut GuardQueue) {
-        if let FromGuard::Started { run, .. } | FromGuard::NotStarted { run } | FromGuard::Ended { run, .. } = message {
+        if let FromGuard::Started { run, .. }
+        | FromGuard::NotStarted { run }
+        | FromGuard::TooLate { run }
+        | FromGuard::Ended { run, .. } = message
+        {
             outbox.start_answered(run);
         }
         match message {
@@ -444,7 +448,11 @@ impl RunTable {
             FromGuard::MainEnded { run } if run.probe == 0 => self.main_ended(run.incarnation, outbox),
             FromGuard::MainEnded { run } => self.kill_run(run, outbox),
             FromGuard::NotStarted { run } if run.probe == 0 => self.not_started(run.incarnation),
-            FromGuard::NotStarted { run } => self.probe_ended(run, None),
+            FromGuard::TooLate { run } if run.probe == 0 => {
+                self.events.push_back(ChildEvent::Guard(message));
+                self.not_started(run.incarnation);
+            }
+            FromGuard::NotStarted { run } | FromGuard::TooLate { run } => self.probe_ended(run, None),
             FromGuard::Ended { run, ending } if run.probe == 0 => self.ended(run.incarnation, ending, outbox),
             FromGuard::Ended { run, ending } => self.probe_ended(run, Some(&ending)),
         }

@@ -164,6 +164,7 @@ impl<P: Processes> Runner<P> {
             }
             ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
             ChildEvent::Guard(FromGuard::Overdue { run }) => self.overdue(run.incarnation),
+            ChildEvent::Guard(FromGuard::TooLate { run }) => self.give_back_starved_run(run.incarnation),
             // `handle_guard_event` has handled the other messages of the guard.
             ChildEvent::Guard(_) => {}
             ChildEvent::Observed(observation) => match observation {

@@ -1,7 +1,7 @@
 //! Gives back the runs that this node cannot start in time, so that the cluster can place them on a healthy node.
 //!
 //! The node gives a run back only if it is certain that no process was started. A run whose order has reached the guard
-//! therefore stays.
+//! therefore stays, unless the guard confirms that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,6 +53,13 @@ impl<P: Processes> Runner<P> {
                 session.runs.withdraw(incarnation, why);
                 self.processes.order(ChildOrder::Withdraw(incarnation));
             }
+        }
+    }
+
+    /// Gives back a run whose reaper came too late to start it. The report that it never started follows.
+    pub(super) fn give_back_starved_run(&mut self, incarnation: Incarnation) {
+        if self.rules >= SUSPECT_NODES.since {
+            self.runs().withdraw(incarnation, "its machine is too busy");
         }
     }
 

@@ -91,6 +91,21 @@ fn a_run_that_waits_for_a_late_guard_is_given_back_only_under_rules_that_know_th
 }
 
 #[test]
+fn a_run_whose_reaper_comes_too_late_is_given_back_only_under_rules_that_know_this() {
+    for (rules, is_given_back) in [(7, false), (8, true)] {
+        simulate(Guard::Works, async |world| {
+            world.leader_sends(LeaderWord::Rules(rules)).await;
+            world.runs(&[1]).await;
+            let incarnation = Incarnation(1);
+            let run = pando_node_guard::messages::RunId { incarnation, probe: 0 };
+            world.happens(ChildEvent::Guard(FromGuard::TooLate { run })).await;
+            world.happens(ChildEvent::Observed(Observation::NeverStarted { path: path(), incarnation })).await;
+            assert_eq!(matches!(world.observed().await.2, Observation::GivenBack { .. }), is_given_back);
+        });
+    }
+}
+
+#[test]
 fn a_node_whose_guard_is_lost_names_the_sessions_that_are_over_and_none_where_that_is_not_known() {
     for nothing_left in [true, false] {
         simulate(Guard::Works, async |world| {
