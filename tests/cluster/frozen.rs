@@ -209,6 +209,23 @@ fn a_node_whose_disk_is_frozen_is_avoided_and_gives_back_what_it_gets() {
 }
 
 #[test]
+fn a_frozen_voter_that_has_missed_an_election_stays_ready() {
+    in_namespace(async {
+        let (cluster, mut disk) = three_nodes(3, Options::default().timers).await;
+        if cluster.leader().await != "n1" {
+            cluster.make_leader("n1").await;
+        }
+        cluster.caught_up().await;
+        disk.freeze();
+        cluster.make_leader("n2").await;
+        let probe = async || cluster.get("n3", "/readyz").await.unwrap().body;
+        wait_until("the answer of an agent", SOON, probe, |body| body.starts_with("ok: n3 holds session")).await;
+        disk.thaw();
+        wait_until("the answer of a voter", SOON, probe, |body| body.starts_with("ok: n2 leads")).await;
+    });
+}
+
+#[test]
 fn a_lease_that_is_lost_to_a_frozen_disk_names_the_disk() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;
@@ -319,8 +336,16 @@ fn in_namespace(test: impl Future<Output = ()>) {
 async fn three_nodes(voters: usize, timers: Timers) -> (Cluster, FreezableDisk) {
     let flags = vec!["--log-size=1MiB".into(), "--slots=100".into()];
     let own_flags = |node: &str| vec![format!("--label=disk={}", if node == "n3" { "frozen" } else { "fine" })];
-    let mut cluster =
-        Cluster::with(Options { voters, agents: 3 - voters, timers, flags, own_flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters,
+        agents: 3 - voters,
+        timers,
+        flags,
+        own_flags,
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let node = cluster.node("n3");
     node.terminate();
     node.wait_for_end();

@@ -152,9 +152,8 @@ impl Api {
     /// Whether this node passes calls on to another voter. A voter does so while it cannot reach the leader directly, or
     /// has missed its election.
     fn relays(&self) -> bool {
-        let detours = &self.troubles.detours;
-        let has_missed_election = || self.control.as_ref().is_some_and(|control| control.has_missed_election(detours));
-        !self.holds_state() || detours.is_leader_indirect() || has_missed_election()
+        !self.holds_state()
+            || self.control.as_ref().is_some_and(|control| control.is_left_behind(&self.troubles.detours))
     }
 
     /// Whether a node belongs to the cluster. That holds for voters and learners, and for nodes that have or had a

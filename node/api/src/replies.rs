@@ -64,7 +64,7 @@ impl Api {
     async fn watch_replies(self: Arc<Self>, mut waiting: mpsc::Receiver<WatchRequest>) {
         while let Some(first) = waiting.recv().await {
             let requests = stream::iter([first]).chain(stream::poll_fn(|context| waiting.poll_recv(context)));
-            match self.control.as_ref().filter(|control| control.leads()) {
+            match self.control.as_ref().filter(|control| control.leads() && !self.relays()) {
                 Some(control) => watch_state(control, requests, notify_sender).await,
                 None => _ = self.watch_leader(requests).await,
             }
@@ -111,7 +111,7 @@ impl Api {
 
     /// The leader and its address, if that is another node.
     async fn other_leader(&self) -> Option<(NodeName, String)> {
-        let leader = match self.control.as_ref().filter(|_| self.holds_state()) {
+        let leader = match self.control.as_ref().filter(|_| !self.relays()) {
             Some(control) => control.leadership.borrow().leader.clone()?.name,
             None => match self.own_reply(Call::Read { query: Query::Cluster, freshness: Freshness::Stale }).await {
                 Ok(Reply::Found { found: Found::Cluster(row), .. }) => row.leader?,

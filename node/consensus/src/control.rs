@@ -597,6 +597,12 @@ impl Control {
         answer.at > known.changed_at && known.leader.as_ref().is_none_or(|leader| leader.name != answer.leader)
     }
 
+    /// Whether a leader answers this node's beats, but does not reach its Raft. The node then serves its clients like an
+    /// agent, because its own state is out of date.
+    pub fn is_left_behind(&self, detours: &Detours) -> bool {
+        detours.is_leader_indirect() || self.has_missed_election(detours)
+    }
+
     /// Waits until a leader is known, at most `limit`.
     pub async fn leader_within(&self, limit: Duration) -> Option<Leader> {
         let mut leadership = self.leadership.clone();

@@ -91,8 +91,7 @@ async fn ready(
     Extension(check): Extension<ViewerCheck>,
     parts: Parts,
 ) -> Response {
-    // A voter that is cut off from the leader alone serves its clients like an agent.
-    let voting = node_state.voting().filter(|_| !node_state.troubles.detours.is_leader_indirect());
+    let voting = node_state.voting().filter(|(control, _)| !control.is_left_behind(&node_state.troubles.detours));
     let Some((control, freshness)) = voting else { return holds_a_session(&node_state) };
     let is_stalled = |trouble: &Trouble| TroubleKind::of(trouble) == Some(TroubleKind::LogStalled);
     if let Some(stalled) = node_state.troubles.all().into_iter().find(is_stalled) {
