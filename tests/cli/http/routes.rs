@@ -272,6 +272,13 @@ fn members(cluster: &mut Cluster, curl: &Curl) {
         until(curl, "nodes", "/1/state", state);
     }
     cluster.node("n2").kill();
+    until(curl, "nodes", "/1/state", "down");
+    cluster.node("n2").wait_for_guard();
+    cluster.node("n2").start();
+    until(curl, "nodes", "/1/state", "up");
+    let avoided = curl.ok("GET /v1/avoided-nodes");
+    assert!(avoided.as_array().unwrap().iter().any(|row| row["node"] == "n2"), "{avoided}");
+    cluster.node("n2").kill();
     eventually(curl, "DELETE /v1/nodes/n2");
     assert_eq!(curl.ok("GET /v1/nodes").as_array().unwrap().len(), 1);
 }

@@ -6,7 +6,7 @@ use pando_protocol::input;
 use pando_protocol::json::{ClusterJson, ClusterStatusJson, MemberJson, StatusJson, weakest};
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::session::Build;
-use pando_protocol::view::NodeRow;
+use pando_protocol::view::{AvoidedNode, NodeRow};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
@@ -24,6 +24,7 @@ pub fn routes() -> ApiRoutes {
         .routes(routes!(get_cluster))
         .routes(routes!(transfer_leadership))
         .routes(routes!(list_nodes))
+        .routes(routes!(list_avoided_nodes))
         .routes(routes!(drain_node))
         .routes(routes!(undrain_node))
         .routes(routes!(upgrade_node))
@@ -110,13 +111,24 @@ async fn list_nodes(request: ApiRequest) -> ApiResult {
     request.page(rows, |row| row.name.as_str(), &view)
 }
 
+/// Lists the nodes that get new children last, and says why.
+#[utoipa::path(
+    get, path = "/v1/avoided-nodes", tag = "cluster",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<AvoidedNode>))
+)]
+async fn list_avoided_nodes(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::AvoidedNodes, AvoidedNodes);
+    request.page(rows, |row| row.node.as_str(), &view)
+}
+
 /// Begins to move the children of a node away. Its state is `drained` when they are gone.
 #[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "cluster", responses((status = 200, body = ChangedJson)))]
 async fn drain_node(request: ApiRequest) -> ApiResult {
     changed(&request, Change::Drain(request.name()?)).await
 }
 
-/// Lets a drained node take children again.
+/// Lets a drained or avoided node take children again.
 #[utoipa::path(post, path = "/v1/nodes/{node}/undrain", tag = "cluster", responses((status = 200, body = ChangedJson)))]
 async fn undrain_node(request: ApiRequest) -> ApiResult {
     changed(&request, Change::Undrain(request.name()?)).await
