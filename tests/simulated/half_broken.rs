@@ -47,7 +47,7 @@ fn a_late_guard_costs_only_the_children_that_need_fencing() {
 fn a_node_kills_a_child_with_stop_after_in_the_place_of_its_guard() {
     let faults = "0+7000:pause-guard:n1 0+7000:pause-guard:n2 0+7000:pause-guard:n3 0+7000:pause-guard:n4";
     let trace = simulate(&format!("--parts patient --seeds 3 --seconds 1 --faults {faults}"));
-    assert_in_order(&trace, &["a child whose stop_after has passed", "/patient/patient ends", "all is well"]);
+    assert_in_order(&trace, &["each child whose stop_after has passed", "/patient/patient ends", "all is well"]);
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Guard {
     pub fn kill_below(&mut self, victims: &Victims) {
         let is_victim = |child: &&mut Child| match victims {
             Victims::AllBut(spared) => spared.iter().all(|run| run.incarnation != child.incarnation),
-            Victims::Only(run) => run.incarnation == child.incarnation,
+            Victims::Only(runs) => runs.iter().any(|run| run.incarnation == child.incarnation),
         };
         let at = now() + self.hardware.kill_ms;
         self.children.values_mut().filter(is_victim).for_each(|child| child.kill(at));

@@ -58,7 +58,7 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
         }
         empty_searches = 0;
         // The next search finds a process again if its kill has failed.
-        left.iter().for_each(|process| _ = kill(process));
+        left.iter().for_each(|process| _ = send(process, Signal::KILL));
         cgroup.iter().for_each(RunCgroup::kill);
         if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
             return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
@@ -104,15 +104,15 @@ fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
     Ok(procfs::read(pid, "environ")?.unwrap_or_default().split('\0').any(|found| found == entry))
 }
 
-/// Sends SIGKILL to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
+/// Sends a signal to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
 /// process that reuses the id. A process that is gone is no error, and neither is one that this user may not kill.
-pub(crate) fn kill(process: &Stat) -> io::Result<()> {
+pub(crate) fn send(process: &Stat, signal: Signal) -> io::Result<()> {
     let pinned = match rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) {
         Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(()),
         pinned => pinned?,
     };
     if Stat::of(process.pid)?.is_some_and(|now| now.started == process.started) {
-        let _ = rustix::process::pidfd_send_signal(pinned, Signal::KILL);
+        let _ = rustix::process::pidfd_send_signal(pinned, signal);
     }
     Ok(())
 }

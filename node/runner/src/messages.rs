@@ -81,12 +81,12 @@ pub enum ChildOrder {
 }
 
 /// The runs that the node kills in the place of its guard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceScope {
     /// All runs, except for those that have started and may outlive their session.
     Session,
-    /// One run with `stop_after`.
-    Run(Incarnation),
+    /// These runs with `stop_after`. They share one order, because each order searches all processes.
+    Runs(BTreeSet<Incarnation>),
 }
 
 /// A run to start.

@@ -47,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::asking::PendingSession;
 use self::giving_back::GivenBack;
-use self::guard_watch::{GuardWatch, KILL_REPORT_TIMEOUT};
+use self::guard_watch::GuardWatch;
 use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
 use self::leaving::ShutdownProgress;
@@ -325,7 +325,7 @@ impl<P: Processes> Runner<P> {
     fn wake(&self, beat_at: Instant) -> Instant {
         let now = self.processes.now();
         let first_check = |runs: &SessionRuns, others: [Option<BootTime>; 2]| {
-            let overdue = runs.next_kill_time().map(|at| at.plus(KILL_REPORT_TIMEOUT));
+            let overdue = runs.next_kill_time().map(|at| at.plus(self.guard.kill_report_timeout(now)));
             let checks = others.into_iter().chain([self.guard.next_check(), overdue]).flatten();
             checks.map(|check| Instant::now() + check.since(now)).fold(beat_at, Instant::min)
         };

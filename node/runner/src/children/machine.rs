@@ -41,8 +41,8 @@ pub struct StartedRun {
 pub enum Victims {
     /// All processes, except for those of these runs.
     AllBut(Vec<StartedRun>),
-    /// The processes of one run.
-    Only(StartedRun),
+    /// The processes of these runs.
+    Only(Vec<StartedRun>),
 }
 
 /// The process of a guard.
@@ -103,13 +103,17 @@ impl GuardProcess for RealGuard {
             let guard = guard.ok_or_else(|| io::Error::other("the guard is gone"))?;
             match victims {
                 Victims::AllBut(spared) => {
-                    kill_descendants(guard, &spared.iter().filter_map(|run| pid(run.reaper)).collect())
+                    kill_descendants(&[guard], &spared.iter().filter_map(|run| pid(run.reaper)).collect())
                 }
-                Victims::Only(run) => {
-                    // The reaper may have ended, and another process may have its id.
-                    let reaper = pid(run.reaper).map(Stat::of).transpose()?.flatten();
-                    let reaper = reaper.filter(|reaper| reaper.parent == Some(guard));
-                    reaper.map_or(Ok(()), |reaper| kill_descendants(reaper.pid, &HashSet::new()))
+                Victims::Only(runs) => {
+                    let mut reapers = Vec::new();
+                    for reaper in runs.iter().filter_map(|run| pid(run.reaper)) {
+                        // The reaper may have ended, and another process may have its id.
+                        if Stat::of(reaper)?.is_some_and(|process| process.parent == Some(guard)) {
+                            reapers.push(reaper);
+                        }
+                    }
+                    kill_descendants(&reapers, &HashSet::new())
                 }
             }
         }))

@@ -121,17 +121,21 @@ impl RunTable {
         self.runs.values().filter_map(|run| run.process.map(|process| process.reaper)).collect()
     }
 
-    /// The processes that the node must kill if its guard is late. It is `None` if the run has ended.
+    /// The processes that the node must kill if its guard is late. It is `None` if the runs have ended.
     pub fn victims(&self, scope: FenceScope) -> Option<Victims> {
         let started = |(incarnation, run): (&Incarnation, &LocalRun)| {
             Some(StartedRun { incarnation: *incarnation, reaper: run.process.filter(|_| run.end.is_none())?.reaper })
         };
         match scope {
-            FenceScope::Run(incarnation) => {
-                let run = self.runs.get_key_value(&incarnation).filter(|(_, run)| run.end.is_none())?;
-                // If the guard has not reported the start, the run may be any process that this node does not know.
-                let unknown = || Victims::AllBut(self.runs.iter().filter_map(started).collect());
-                Some(started(run).map_or_else(unknown, Victims::Only))
+            FenceScope::Runs(overdue) => {
+                let living = self.runs.iter().filter(|(_, run)| run.end.is_none());
+                let (victims, others): (Vec<_>, Vec<_>) = living.partition(|(number, _)| overdue.contains(number));
+                match victims.into_iter().map(started).collect::<Option<Vec<_>>>() {
+                    Some(victims) if victims.is_empty() => None,
+                    Some(victims) => Some(Victims::Only(victims)),
+                    // If the guard has not reported a start, that run may be any process that this node does not know.
+                    None => Some(Victims::AllBut(others.into_iter().filter_map(started).collect())),
+                }
             }
             FenceScope::Session => {
                 let surviving = self.runs.iter().filter(|(_, run)| run.setup.survives_disconnect());

@@ -8,7 +8,6 @@ use pando_node_guard::messages::FromGuard;
 use pando_protocol::ids::SessionId;
 use tokio::sync::mpsc;
 
-use super::guard_watch::KILL_REPORT_TIMEOUT;
 use super::{Runner, RunnerInput, SessionState};
 use crate::error::{RunnerError, Silence};
 use crate::messages::{ChildEvent, ChildOrder, FenceScope, Processes};
@@ -60,9 +59,12 @@ impl<P: Processes> Runner<P> {
         if let Some(session) = self.guard.missed_fence(now) {
             self.fence_for_guard(session);
         }
-        for incarnation in self.runs().take_overdue(now.minus(KILL_REPORT_TIMEOUT)) {
-            tracing::error!(%incarnation, "the guard is late: the node kills a child whose stop_after has passed");
-            self.processes.order(ChildOrder::Fence(FenceScope::Run(incarnation)));
+        let due = now.minus(self.guard.kill_report_timeout(now));
+        let overdue = self.runs().take_overdue(due);
+        if !overdue.is_empty() {
+            let children = overdue.len();
+            tracing::error!(children, "the guard is late: the node kills each child whose stop_after has passed");
+            self.processes.order(ChildOrder::Fence(FenceScope::Runs(overdue)));
         }
         self.guard.hangs(now).map(Silence::Unanswered)
     }

@@ -14,7 +14,7 @@ use pando_protocol::ids::SessionId;
 
 /// The node waits this long for the guard's report of a kill, before it kills in the guard's place. This is the longest
 /// scheduling delay of the guard that the guarantee against two copies of a child allows for.
-pub const KILL_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
+const KILL_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 /// A guard hangs for good if it has not answered for a lease and this time. Children that outlive the lease get no
 /// restarts meanwhile, so the node then exits and is started again.
 const HANGS_AFTER_LEASE: Duration = Duration::from_secs(30);
@@ -129,6 +129,11 @@ impl GuardWatch {
         self.silence(now) >= self.lease / 2
     }
 
+    /// How long the node waits for the guard's report of a kill. It does not wait for a guard that is late already.
+    pub fn kill_report_timeout(&self, now: BootTime) -> Duration {
+        if self.is_late(now) { Duration::ZERO } else { KILL_REPORT_TIMEOUT }
+    }
+
     /// For how long the guard has owed an answer, if that shows that it hangs for good.
     pub fn hangs(&self, now: BootTime) -> Option<Duration> {
         let limit = self.lease + HANGS_AFTER_LEASE;
@@ -148,10 +153,10 @@ impl GuardWatch {
     /// The session that the guard has failed to fence in time, if any. It is returned only once. Call this only after
     /// reading all waiting events, because the guard's report may be among them.
     pub fn missed_fence(&mut self, now: BootTime) -> Option<SessionId> {
-        let is_late = self.is_late(now);
+        let timeout = self.kill_report_timeout(now);
         let fence = self.fence.as_mut().filter(|fence| now >= fence.kill_at)?;
         let waited = now.since(*fence.noticed.get_or_insert(now));
-        self.fence.take_if(|_| is_late || waited >= KILL_REPORT_TIMEOUT).map(|fence| fence.session)
+        self.fence.take_if(|_| waited >= timeout).map(|fence| fence.session)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Follows the times at which the guard must kill the runs with `stop_after`, so that the node can kill them if the
 //! guard is late.
 
+use std::collections::BTreeSet;
+
 use pando_node_guard::BootTime;
 use pando_node_guard::messages::Outlives;
 use pando_protocol::ids::Incarnation;
@@ -28,7 +30,7 @@ impl SessionRuns {
     }
 
     /// The runs that have not ended, although they had to be killed by the time `by`. Each is returned only once.
-    pub fn take_overdue(&mut self, by: BootTime) -> Vec<Incarnation> {
+    pub fn take_overdue(&mut self, by: BootTime) -> BTreeSet<Incarnation> {
         self.kill_times.extract_if(.., |_, at| *at <= by).map(|(number, _)| number).collect()
     }
 }
