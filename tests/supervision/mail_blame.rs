@@ -313,8 +313,9 @@ fn only_a_trial_convicts_a_message_of_node_losses() {
 
 #[test]
 fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repeated() {
-    for is_trial_lost_first in [true, false] {
+    for (is_trial_lost_first, lease) in [(true, 2), (false, 2), (true, 20), (false, 20)] {
         let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.max_node_losses = 1);
+        story.sim.step(pando_supervision::Command::NoteLease(SECOND * lease)).unwrap();
         story.send(1);
         let first = story.node_of(0);
         story.lose(&first);
@@ -326,9 +327,9 @@ fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repea
         lost.rotate_left(usize::from(!is_trial_lost_first));
         for node in lost {
             story.lose(&node);
-            story.advance(SECOND * 2);
+            story.advance(SECOND * lease);
         }
-        story.advance(SECOND * 30);
+        story.advance(SECOND * 15 * lease);
         story.until_ready(0);
         assert_eq!((story.dead(), story.holds(0)), (vec![], vec![1]));
     }

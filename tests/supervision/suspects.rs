@@ -78,12 +78,16 @@ pub fn story() -> World {
 
 #[test]
 fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
-    let mut world = world(3, permanent("a"), 0);
-    let lost = (0..8).map(|_| kill_its_node(&mut world, SECOND)).last().unwrap();
-    world.advance(SECOND * 2);
-    world.lose(if lost == "n1" { "n2" } else { "n1" });
-    world.advance(SECOND * 60);
-    assert!(quarantined(&world).is_empty() && world.is_ready(A));
+    for (lease, apart, is_convicted) in [(2, 2, false), (2, 4, true), (20, 22, false), (20, 31, true)] {
+        let mut world = world(3, permanent("a"), 0);
+        world.command(Command::NoteLease(SECOND * lease));
+        let lost = (0..8).map(|_| kill_its_node(&mut world, SECOND)).last().unwrap();
+        world.advance(SECOND * apart);
+        world.lose(if lost == "n1" { "n2" } else { "n1" });
+        world.advance(SECOND * 60);
+        assert_eq!(quarantined(&world).len(), usize::from(is_convicted), "a lease of {lease} s, {apart} s apart");
+        assert_eq!(world.is_ready(A), !is_convicted);
+    }
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub fn compare(golden: &mut Golden) {
     let file = ChildFile { to: text(), checksum: Checksum([7; 32]), mode: 0o755, url: Some(text()) };
     let fatal = FatalRun { node: "n1".parse().unwrap(), at: time * 2, ran: time, alone: true };
     let evidence = LossEvidence { runs: vec![fatal], trials: 2, is_convicted: false };
-    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into(), verdict: None };
+    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into(), ..LossWatch::default() };
     let lines = [
         line(1, |of: Node| of.rules, 4),
         line(2, |of: ClusterRow| of.builds, vec![build]),
@@ -238,6 +238,7 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let why = || String::from("text");
     let floor = NumberFloor { incarnation: 300, message: 2 };
     golden.values("SuspectCommands", &[Command::Penalize { node: node(), why: why() }, Command::SkipNumbers(floor)]);
+    golden.values("NoteLease", &[Command::NoteLease(at)]);
     golden.values("GivenBack", &[Observation::GivenBack { path: path(), incarnation: Incarnation(300), why: why() }]);
     let lacks = LeaderWord::Lacks { session: SessionId(3), refused: 300, expected: 2 };
     golden.values("TwinAndLacks", &[LeaderWord::Twin { why: why() }, lacks]);
@@ -249,6 +250,7 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(450, |of: Node| of.penalty, Some(Box::new(NodePenalty { setbacks, losses: 3, awaits_return: true }))),
         line(451, |of: LossWatch| of.verdict, Some(verdict)),
         line(452, |of: Head| of.was_restored, true),
+        line(453, |of: LossWatch| of.lease, at),
     ]
 }
 

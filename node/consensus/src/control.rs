@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use pando_node_host::builds::Builds;
 use pando_node_host::transport::detour::Detours;
-use pando_protocol::added::SKIPPED_NUMBERS;
+use pando_protocol::added::{SKIPPED_NUMBERS, SUSPECT_NODES};
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{MemberChange, Write};
@@ -327,6 +327,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::RestartCountdowns
         | Command::Penalize { .. }
         | Command::SkipNumbers(_)
+        | Command::NoteLease(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)
@@ -509,6 +510,18 @@ impl Control {
         };
         if let Some(floor) = self.floor.filter(is_due) {
             drop(self.submit_in(epoch, Command::SkipNumbers(floor)).await);
+        }
+    }
+
+    /// Queues the command that records the length of a lease, if the state lacks it and the rules allow that. Call
+    /// this before a command that may end a session.
+    pub async fn note_lease(&self, lease: Duration) {
+        let is_due = {
+            let head = &self.published.borrow().cluster.head;
+            head.rules >= SUSPECT_NODES.since && head.loss_watch.lease != lease
+        };
+        if is_due {
+            drop(self.submit(Command::NoteLease(lease), None).await);
         }
     }
 

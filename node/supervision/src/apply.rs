@@ -75,6 +75,10 @@ impl Transition<'_> {
                 self.penalize(&node, &why);
                 Ok(Done::Ticked)
             }
+            Command::NoteLease(lease) => {
+                self.note_lease(lease);
+                Ok(Done::Ticked)
+            }
             Command::SkipNumbers(floor) => {
                 self.skip_to(floor);
                 Ok(Done::Ticked)

@@ -115,6 +115,8 @@ pub enum Command {
     },
     /// Raises the counters after the data folders were restored from a copy. A repetition changes nothing.
     SkipNumbers(NumberFloor),
+    /// Records the length of a lease, so that the rules can tell whether two node losses belong to one outage.
+    NoteLease(Duration),
 }
 
 /// Numbers above all that a cluster can have used before its data folders were restored from a copy.

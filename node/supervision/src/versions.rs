@@ -56,7 +56,7 @@ impl Command {
             Self::RestartCountdowns => Some(added::FRESH_COUNTDOWNS),
             Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
-            Self::Penalize { .. } => Some(added::SUSPECT_NODES),
+            Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
             Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),

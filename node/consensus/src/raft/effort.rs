@@ -55,6 +55,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::GrantKnownSession { .. }
         | Command::RestartCountdowns
         | Command::Penalize { .. }
+        | Command::NoteLease(_)
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

@@ -268,6 +268,7 @@ impl LeaseTask {
                 return;
             }
             tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
+            control.note_lease(lease).await;
             let proof = EndProof::of_lease(lease, control.cluster().head.rules);
             let command = Command::EndSession { node, session, proof };
             let outcome = control.propose_in(epoch, command).await;
@@ -282,10 +283,12 @@ impl LeaseTask {
         done: mpsc::Sender<(Key, bool)>,
     ) {
         let control = self.control.clone();
+        let lease = self.lease;
         drop(tokio::spawn(async move {
             let Obituary { node, session, how } = obituary;
             tracing::info!(%node, %session, how, "obituary");
             let key = (node.clone(), session);
+            control.note_lease(lease).await;
             let proof = EndProof::Obituary(how);
             let outcome = control.propose(Command::EndSession { node, session, proof }).await;
             let is_over = matches!(outcome, Ok(Ok(Done::Ended)));

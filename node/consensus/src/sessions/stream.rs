@@ -398,6 +398,9 @@ impl SessionStream {
         }
         // This comes before the grant, so that no child starts with an old number.
         self.control.skip_numbers(epoch).await;
+        if !request.proven_over.is_empty() {
+            self.control.note_lease(self.lease_task.lease).await;
+        }
         let in_force = self.control.published.borrow().cluster.head.rules;
         let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
             Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },

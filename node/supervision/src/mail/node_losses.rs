@@ -16,7 +16,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 use super::context::Mail;
 use super::{Delivery, Payer, State};
 use crate::state::intensity::pseudo_random;
-use crate::state::suspicion::{SAME_OUTAGE, VERDICT_AFTER};
+use crate::state::suspicion::LossWatch;
 use crate::versions::{RULES_7, RULES_8};
 
 /// If a node is lost, only the first `prefetch` messages of each worker, plus this many, are suspected of having killed
@@ -66,11 +66,12 @@ impl Mail<'_> {
             match losses.filter(|losses| was_on_trial && *losses >= most) {
                 Some(losses) if self.cluster.follows(RULES_8) => {
                     let now = self.now();
-                    let is_joint = previous_loss.is_some_and(|loss| held.at <= loss && now < loss + VERDICT_AFTER);
+                    let verdict_after = self.cluster.head.loss_watch.verdict_after();
+                    let is_joint = previous_loss.is_some_and(|loss| held.at <= loss && now < loss + verdict_after);
                     if !is_joint {
                         self.cluster.head.await_verdict(node).messages.push((at.clone(), *number));
                     }
-                    let pause = pause_before_next_trial(at, *number, losses, most);
+                    let pause = pause_before_next_trial(&self.cluster.head.loss_watch, at, *number, losses, most);
                     self.put_back_until(at, *number, Some(now + pause));
                 }
                 Some(losses) => self.die_of_losses(at, *number, losses),
@@ -167,8 +168,8 @@ impl Mail<'_> {
 
 /// How long a message waits after a trial that was lost with its node. It outlasts the verdict. It also differs between
 /// messages, so that two of them do not keep taking their nodes down at the same moment.
-fn pause_before_next_trial(at: &Path, number: u64, losses: u32, most: u32) -> Duration {
-    let range = SAME_OUTAGE * (1 << (losses - most).min(MOST_DOUBLINGS));
+fn pause_before_next_trial(watch: &LossWatch, at: &Path, number: u64, losses: u32, most: u32) -> Duration {
+    let range = watch.same_outage() * (1 << (losses - most).min(MOST_DOUBLINGS));
     let random = pseudo_random(at, number.wrapping_add(u64::from(losses) << 48));
-    VERDICT_AFTER * 2 + Duration::from_millis(random % (range.as_secs() * 1_000))
+    watch.verdict_after() * 2 + Duration::from_millis(random % (range.as_secs() * 1_000))
 }

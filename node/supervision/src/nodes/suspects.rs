@@ -19,7 +19,7 @@ use crate::state::cluster::{Cluster, Hold, Run, Session, Stage};
 use crate::state::groups::is_group;
 use crate::state::queries::{is_held_or_removed, is_temporary};
 use crate::state::subtree::upwards;
-use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, PendingVerdict, SAME_OUTAGE};
+use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, PendingVerdict};
 use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::{RULES_5, RULES_8};
@@ -42,6 +42,13 @@ const MAX_DOUBLINGS: u32 = 3;
 const LONGEST_QUEUE: Duration = Duration::from_secs(60);
 
 impl Transition<'_> {
+    /// Records the length of a lease, which decides how far apart the node losses of one outage can be.
+    pub fn note_lease(&mut self, lease: Duration) {
+        if self.cluster.follows(RULES_8) {
+            Arc::make_mut(&mut self.cluster.records().head.loss_watch).lease = lease;
+        }
+    }
+
     /// Records the loss of a node's session. For each child in `runs`, returns the updated evidence that this child
     /// takes its nodes down.
     ///
@@ -66,7 +73,8 @@ impl Transition<'_> {
         if verdict.take_if(|verdict| verdict.node != *node).is_some() {
             self.mail().resume_trials();
         }
-        let watch = LossWatch { last_loss: Some(self.now()), suspects, verdict };
+        let lease = self.cluster.head.loss_watch.lease;
+        let watch = LossWatch { last_loss: Some(self.now()), suspects, verdict, lease };
         self.cluster.records().head.loss_watch = Arc::new(watch);
         evidence
     }
@@ -125,10 +133,11 @@ impl Transition<'_> {
     /// does not count toward the child's quarantine.
     fn void_recent_trial(&mut self, path: &Path) {
         let now = self.now();
+        let same_outage = self.cluster.head.loss_watch.same_outage();
         if let Some(evidence) = &mut self.member(path).fatal_runs
             && let Some(last) = Arc::make_mut(evidence).runs.last_mut()
         {
-            last.alone &= last.at + SAME_OUTAGE <= now;
+            last.alone &= last.at + same_outage <= now;
         }
     }
 }
@@ -157,7 +166,11 @@ impl<'c> NodeLoss<'c> {
             cluster,
             session,
             is_witnessed,
-            recent: cluster.head.loss_watch.last_loss.filter(|at| cluster.head.now < *at + SAME_OUTAGE),
+            recent: cluster
+                .head
+                .loss_watch
+                .last_loss
+                .filter(|at| cluster.head.now < *at + cluster.head.loss_watch.same_outage()),
             has_one_suspect: units.len() == 1 && runs.len() == session.assigned.len(),
             busy: session.deliveries.values().map(|delivery| &delivery.worker).collect(),
         }
@@ -215,7 +228,7 @@ fn suspected_after(cluster: &Cluster, path: &Path) -> Option<usize> {
 /// more than `LONGEST_QUEUE`.
 fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
     let in_vain = evidence.trials.saturating_sub(evidence.nodes_of_trials().len() as u32);
-    let pause = SAME_OUTAGE * (1 << in_vain.min(MAX_DOUBLINGS));
+    let pause = cluster.head.loss_watch.same_outage() * (1 << in_vain.min(MAX_DOUBLINGS));
     let end_of_trial = |other| Some(cluster.pending_at(other)?.not_before + cluster.evidence(other)?.refuted_after());
     let last_end = cluster.head.loss_watch.suspects.iter().filter_map(end_of_trial).max();
     let turn = last_end.unwrap_or_default().saturating_sub(cluster.head.now);

@@ -14,12 +14,10 @@ use crate::state::text::human;
 
 /// A child that has run for longer than this is not blamed for the loss of its node.
 pub(crate) const LONGEST_FUSE: Duration = Duration::from_secs(10 * 60);
-/// Two node losses within this time may have a common cause, so they prove nothing about a single child. The time
-/// covers an election and a few leases.
-pub(crate) const SAME_OUTAGE: Duration = Duration::from_secs(10);
-/// A node loss convicts a child or a message only if no other node is lost within this time. The leases of one outage
-/// end within a beat of each other, and a guard's report comes a lease of 2 s earlier.
-pub(crate) const VERDICT_AFTER: Duration = Duration::from_secs(3);
+/// The lower bound of [`LossWatch::same_outage`]. It covers an election and a few leases of 2 s.
+const SAME_OUTAGE: Duration = Duration::from_secs(10);
+/// The lower bound of [`LossWatch::verdict_after`].
+const VERDICT_AFTER: Duration = Duration::from_secs(3);
 /// The evidence that a child takes its nodes down expires if the child is in no further node loss for this long.
 const EXPIRES: Duration = Duration::from_secs(60 * 60);
 
@@ -34,6 +32,22 @@ pub struct LossWatch {
     /// The verdict on the last node loss, while the cluster waits whether another node is lost too.
     #[serde(default, with = "added::PendingVerdict")]
     pub verdict: Option<PendingVerdict>,
+    /// The length of a lease, or zero if no leader has recorded it yet.
+    #[serde(default, with = "added::WatchedLease")]
+    pub lease: Duration,
+}
+
+impl LossWatch {
+    /// Two node losses within this time may have a common cause, so they prove nothing about a single child.
+    pub(crate) fn same_outage(&self) -> Duration {
+        SAME_OUTAGE.max(self.lease * 2)
+    }
+
+    /// A node loss convicts a child or a message only if no other node is lost within this time. It exceeds a lease,
+    /// because one outage may kill a node, whose guard reports that at once, and only silence another.
+    pub(crate) fn verdict_after(&self) -> Duration {
+        VERDICT_AFTER.max(self.lease * 3 / 2)
+    }
 }
 
 /// A node loss that will convict children or messages, unless another node is lost first.
@@ -50,7 +64,7 @@ pub struct PendingVerdict {
 impl Head {
     /// Begins to wait for the verdict on the loss of this node, or returns the verdict that already waits.
     pub(crate) fn await_verdict(&mut self, node: &NodeName) -> &mut PendingVerdict {
-        let at = self.now + VERDICT_AFTER;
+        let at = self.now + self.loss_watch.verdict_after();
         let verdict = &mut Arc::make_mut(&mut self.loss_watch).verdict;
         verdict.get_or_insert_with(|| PendingVerdict { at, node: node.clone(), messages: Vec::new() })
     }

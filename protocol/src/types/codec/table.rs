@@ -188,6 +188,7 @@ fields! {
     450 NodePenalty: Detail since 8, "why a node is avoided";
     451 PendingVerdict: Detail since 8, "the verdict on a node loss";
     452 WasRestored: Detail since 8, "whether a cluster was restored from a backup";
+    453 WatchedLease: Detail since 8, "the lease by which node losses are judged";
 }
 
 /// The Raft command with which the leader records the version that a node supports.

@@ -96,6 +96,7 @@ impl Coverage {
             Command::RaiseRules(_) => self.count("command raise_rules".into()),
             Command::Penalize { .. }
             | Command::SkipNumbers(_)
+            | Command::NoteLease(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. }
             | Command::Identify(_)

@@ -258,7 +258,9 @@ impl Books {
             entry.losses += u32::from(counts);
             if entry.tried && entry.losses >= most {
                 self.put_back(number, None, now);
-                self.entry(number).delay = Some((now + SECOND * 6, now + SECOND * 166));
+                let lease = step.before.head.loss_watch.lease;
+                let earliest = now + (SECOND * 6).max(lease * 3);
+                self.entry(number).delay = Some((earliest, earliest + (SECOND * 160).max(lease * 32)));
                 self.awaiting_verdict.insert(number);
             } else {
                 self.put_back(number, None, now);

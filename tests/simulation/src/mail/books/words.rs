@@ -69,6 +69,7 @@ impl Books {
             | Command::Identify(_)
             | Command::Penalize { .. }
             | Command::SkipNumbers(_)
+            | Command::NoteLease(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
         }
