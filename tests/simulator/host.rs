@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Default)]
 pub struct ProcessLink {
     pub machine: usize,
+    /// The machine whose id it has. That is another one if its disk was cloned.
+    pub identity: usize,
     /// How often the machine has lost power.
     pub boots: u64,
     /// The machine's boot clock in milliseconds.
@@ -38,6 +40,11 @@ pub struct ProcessLink {
     pub sigterm: CancellationToken,
 }
 
+/// Every other machine is a container, in which a new boot does not prove that the children of the last one have ended.
+pub fn is_container(machine: usize) -> bool {
+    machine % 2 == 1
+}
+
 #[derive(Debug, Clone)]
 pub struct PlayedHost(pub Arc<ProcessLink>);
 
@@ -45,10 +52,9 @@ impl Host for PlayedHost {
     fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)> {
         // A node whose guard was lost holds its lock until its process ends, and all nodes share one process here.
         _ = std::fs::remove_file(data.join(LOCK_FILE));
-        let ProcessLink { machine, boots, .. } = *self.0;
-        // Every other machine is a container, in which a new boot proves nothing.
-        let namespace = if machine % 2 == 0 { 0xEFFF_FFFC_u64 } else { 1 };
-        let scope = format!("{machine:08x}-0000-0000-0000-{boots:012x},1,1,{namespace},0,{:032x}", machine + 1);
+        let ProcessLink { machine, identity, boots, .. } = *self.0;
+        let namespace = if is_container(identity) { 1 } else { 0xEFFF_FFFC_u64 };
+        let scope = format!("{machine:08x}-0000-0000-0000-{boots:012x},1,1,{namespace},0,{:032x}", identity + 1);
         let scope = scope.parse().expect("a scope");
         Ok((GuardLock::acquire(data, Duration::ZERO)?, format!("{machine:032x}"), scope))
     }

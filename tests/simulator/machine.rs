@@ -61,8 +61,9 @@ pub struct Machine {
     last_slept: Option<u64>,
     /// Whether its guard was paused when its last sleep ended, or just after that.
     woke_without_guard: bool,
-    /// Whether its node runs on a copy of another node's folder, and whether that node has exited.
-    is_twin: bool,
+    /// The machine of which it is a clone, if any.
+    twin_of: Option<usize>,
+    /// Whether it is a clone, and its node has exited.
     pub has_given_up: bool,
 }
 
@@ -112,7 +113,7 @@ impl Machine {
             next_start: 0,
             last_slept: None,
             woke_without_guard: false,
-            is_twin: false,
+            twin_of: None,
             has_given_up: false,
         }
     }
@@ -190,13 +191,13 @@ impl Machine {
         process.result(skipping).expect("no panic").expect("the numbers can be skipped");
     }
 
-    /// Restarts the machine with the name and a copy of the data folder of another one.
+    /// Restarts the machine with the name, the machine id and a copy of the data folder of another one.
     pub fn become_twin_of(&mut self, original: &Self) {
         self.lose_power();
         original.image().put_into(&self.config.data);
         let Config { name, identity, joins, .. } = original.config.clone();
         self.config = Config { name, identity, joins, ..self.config.clone() };
-        self.is_twin = true;
+        self.twin_of = Some(original.index);
     }
 
     pub fn wipe(&mut self) {
@@ -227,7 +228,8 @@ impl Machine {
 
     fn start_node(&mut self) {
         trace(format!("n{}: the node starts with rules {}", self.index + 1, self.config.rules));
-        self.link = Arc::new(ProcessLink { machine: self.index, boots: self.boots, ..Default::default() });
+        let identity = self.twin_of.unwrap_or(self.index);
+        self.link = Arc::new(ProcessLink { machine: self.index, identity, boots: self.boots, ..Default::default() });
         let (config, host) = (self.config.clone(), Arc::new(PlayedHost(self.link.clone())));
         self.config.rules = pando_supervision::RULES;
         let (process, control) = (Process::new(), Arc::<OnceLock<Control>>::default());
@@ -253,8 +255,8 @@ impl Machine {
         };
         let why = process.result(main).and_then(Result::err).map(|error| format!("{error:#}"));
         trace(format!("n{}: the node exits", self.index + 1));
-        self.has_given_up = self.is_twin;
-        if !may_end && !self.is_twin {
+        self.has_given_up = self.twin_of.is_some();
+        if !may_end && !self.has_given_up {
             violate("nodes end only if they are told to", format!("n{} exits: {why:?}", self.index + 1));
         }
         self.kill_node();

@@ -23,8 +23,8 @@ pub enum Duplicate {
 }
 
 /// Looks for another live process under the name of the node that sends `request`. It checks whether any other session
-/// of that node is still being renewed, and skips those that the request lists as ended. `since` is the time at which
-/// this leader first received the request, which the node repeats.
+/// of that node is still being renewed, and skips those that a request from the same address lists as ended. `since`
+/// is the time at which this leader first received the request, which the node repeats.
 pub async fn of(
     control: &Control,
     lease_task: &LeaseTaskHandle,
@@ -34,7 +34,9 @@ pub async fn of(
     let cluster = control.cluster();
     let Some(node) = cluster.nodes.get(&request.node) else { return Duplicate::None };
     let may_live = |session: &Session| session.nonce != request.nonce && !session.silent && !session.leaving;
-    let others = node.sessions.iter().filter(|(id, session)| may_live(session) && !request.proven_over.contains(id));
+    // A clone of a machine takes itself for that machine after a reboot, and so lists the original's session as ended.
+    let ended: &[_] = if request.address == node.address { &request.proven_over } else { &[] };
+    let others = node.sessions.iter().filter(|(id, session)| may_live(session) && !ended.contains(id));
     let others: Vec<_> = others.map(|(id, _)| *id).collect();
     if others.is_empty() {
         return Duplicate::None;
