@@ -106,7 +106,7 @@ pub enum Command {
     /// The cluster's clock may jump at a change of leader, which could end a countdown too early. So a new leader
     /// proposes this before any other command, and no timer fires before it is applied.
     RestartCountdowns,
-    /// Counts a setback of a node that reports a trouble with its disk, so that placement avoids it.
+    /// Records that a node has reported a problem with its disk, so that placement prefers other nodes for a while.
     Penalize {
         /// The node.
         node: NodeName,

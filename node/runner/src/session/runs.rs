@@ -260,7 +260,8 @@ impl SessionRuns {
         runs.filter_map(|(number, held)| Some((*number, &held.path, held.due?)))
     }
 
-    /// Notes that the start of a run is being withdrawn, so that this node can give the run back.
+    /// Records why this node cancels an overdue start. Once it is certain that no process has started, the cluster can
+    /// place the child elsewhere.
     pub fn withdraw(&mut self, number: Incarnation, why: &'static str) {
         if let Some(held) = self.runs.get_mut(&number) {
             held.withdrawn = Some(why);

@@ -31,7 +31,7 @@ pub struct SurvivingRuns {
     pub runs: SessionRuns,
     /// The reports about the surviving runs that the cluster may not have received, in order.
     unreported: Vec<Observation>,
-    /// The ended sessions under which the cluster may still list the surviving runs.
+    /// Earlier sessions of this node whose runs have kept running. The cluster may still list the runs under them.
     sessions: BTreeSet<SessionId>,
 }
 
@@ -112,8 +112,8 @@ impl SurvivingRuns {
 pub struct Adoption {
     sessions: BTreeSet<SessionId>,
     runs: BTreeMap<Incarnation, Path>,
-    /// The reports about the adopted runs, which must wait until the cluster was told that this session takes them
-    /// over.
+    /// Reports about runs that outlived an earlier session. They wait until the new session has told the cluster that
+    /// it takes these runs over.
     unreported: Vec<Observation>,
     /// The sequence number of the report that announces the takeover to the cluster, once it is sent.
     report_number: Option<u64>,

@@ -80,7 +80,8 @@ fn better_node(
     let ranks = nodes.iter().zip(crowds(cluster, path, &process.spec, &nodes)).map(|((name, node), crowd)| {
         let mut rank = rank(cluster, name, node, &[process], crowd);
         rank.children -= leaving.get(*name).copied().unwrap_or(0) + usize::from(*name == here);
-        // A child that runs well on an avoided node has no reason to leave it.
+        // Placement avoids nodes with recent failures. Ignore that for the child's current node, because it is no reason
+        // to move a running child.
         rank.is_avoided &= *name != here;
         (rank, *name, node.current)
     });

@@ -195,7 +195,8 @@ impl Index {
         // worst, the move is tried too early and fails.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Ticket { path: path.clone(), ..*leavers.first()? };
-        // A run needs no slots on another node if it is temporary or its supervisor is stopping.
+        // Count only runs that will start again on another node. A temporary run just ends, and so does one below a
+        // stopping supervisor.
         let goes_on = |run: &Path| {
             upwards(run).take_while(|at| at != path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
         };

@@ -34,7 +34,7 @@ pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>,
 fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     mailbox.failing.iter().find_map(|path| {
         let worker = &mailbox.workers[path];
-        // If the worker has also crashed since its last success, give it a message only if an untried one is waiting.
+        // A worker that has crashed since its last success gets work only while a message waits that no worker has tried.
         let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
         let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
         let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;

@@ -317,7 +317,7 @@ pub struct Supervisor {
     pub colocate: bool,
     /// Whether the children are the workers of a pool.
     pub is_pool: bool,
-    /// The maximum number of children, if the supervisor is a template.
+    /// The most children that may exist at once, if this supervisor's children are spawned on demand.
     #[serde(default, with = "added::MaxChildren")]
     pub max_children: Option<u32>,
     /// Set while workers of this pool fail their liveness check.
