@@ -72,11 +72,17 @@ fn tone(kind: EventKind) -> PageTone {
         | EventKind::NodeLost
         | EventKind::RulePanicked
         | EventKind::ChildUnreachable
+        | EventKind::ChildFailed
+        | EventKind::JobFailed
+        | EventKind::UpdateHalted
         | EventKind::WorkerSick => PageTone::Bad,
-        EventKind::ChildExited | EventKind::ChildWaiting | EventKind::MessageDead | EventKind::MemberQuarantined => {
-            PageTone::Warning
-        }
-        EventKind::ChildReady | EventKind::NodeUp | EventKind::WorkerWell => PageTone::Good,
+        EventKind::ChildExited
+        | EventKind::ChildWaiting
+        | EventKind::MessageDead
+        | EventKind::MemberQuarantined
+        | EventKind::ChildUnhealthy
+        | EventKind::ScheduleDisturbed => PageTone::Warning,
+        EventKind::ChildReady | EventKind::NodeUp | EventKind::WorkerWell | EventKind::ChildRecovered => PageTone::Good,
         _ => PageTone::Quiet,
     }
 }
