@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_protocol::ids::SessionId;
+use pando_protocol::ids::{Incarnation, SessionId};
 
 #[derive(Debug, Default)]
 pub struct Books {
@@ -22,6 +22,10 @@ pub struct Books {
     pub crashes: u32,
     /// The crashes of this millisecond.
     pub new_crashes: Vec<Crash>,
+    /// The children that have started in this millisecond.
+    pub started: Vec<(String, Incarnation)>,
+    /// The paths of the jobs that have succeeded.
+    pub succeeded: BTreeSet<String>,
     /// The machine and path of each healthy child that was stopped or killed in this millisecond.
     pub interrupted: Vec<(usize, String)>,
 }

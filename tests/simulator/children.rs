@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::books::{Books, Crash};
 use crate::clients::{CRASHER, MAILBOX};
 use crate::keys::ECHO;
-use crate::parts::{JOB, MEMBER, PATIENT, WEB};
+use crate::parts::{JOB, KEPT, MEMBER, PATIENT, WEB};
 use crate::surroundings::trace;
 
 /// How long a program takes to obey its stop signal.
@@ -75,6 +75,11 @@ impl Child {
         self.program == WEB
     }
 
+    /// Whether its `on_disconnect` lets it outlive the lease.
+    pub fn outlives_lease(&self) -> bool {
+        self.continues() || self.program == PATIENT || self.path == KEPT
+    }
+
     /// Whether it is ready, and goes on.
     pub fn serves(&self, now: u64) -> bool {
         self.is_steady() && now >= self.ready_at
@@ -122,6 +127,9 @@ impl Child {
         if self.program == CRASHER && how == EndedHow::Code(1) {
             books.crashes += 1;
             books.new_crashes.push(Crash { message: None, session: self.session });
+        }
+        if how == EndedHow::Code(0) {
+            books.succeeded.insert(self.path.clone());
         }
         Some(RunEnding { ran: Duration::from_millis(now - self.began), ..RunEnding::without_details(how, is_killed) })
     }

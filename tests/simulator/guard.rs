@@ -16,7 +16,7 @@ use pando_protocol::ids::SessionId;
 use crate::books::Books;
 use crate::children::Child;
 use crate::schedule::Hardware;
-use crate::surroundings::{now, trace};
+use crate::surroundings::{now, trace, violate};
 
 /// A node must bear a shorter pause of its guard. Its own limit is a lease and 30 s.
 const LONG_PAUSE: Duration = Duration::from_millis(31_950);
@@ -160,6 +160,7 @@ impl Guard {
                 GuardAction::Fork(order) => {
                     let child = Child::start(&order, std::mem::take(&mut self.output), now());
                     trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
+                    books.started.push((child.path.clone(), child.incarnation));
                     self.children.insert(order.run, child);
                     started.push(order.run);
                 }
@@ -196,6 +197,10 @@ impl Guard {
         let is_checked = child.is_steady() && !child.continues() && !child.is_in_group();
         if is_checked && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
             books.interrupted.push((self.machine, child.path.clone()));
+        }
+        if *order == ToReaper::Kill && child.outlives_lease() && child.is_steady() && self.node.is_some() {
+            let details = format!("{} is killed on n{} without a stop signal", child.path, self.machine + 1);
+            violate("on_disconnect holds", details);
         }
         match order {
             ToReaper::Stop { signal, grace } => child.stop(*signal, *grace, now()),

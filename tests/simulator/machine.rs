@@ -13,6 +13,7 @@ use pando_protocol::ids::NodeName;
 use tokio::task::JoinHandle;
 
 use crate::books::Books;
+use crate::children::Child;
 use crate::durable::Image;
 use crate::guard::Guard;
 use crate::host::{PlayedHost, ProcessLink};
@@ -122,6 +123,11 @@ impl Machine {
         &self.name
     }
 
+    /// The programs that run on it.
+    pub fn children(&self) -> impl Iterator<Item = &Child> {
+        self.guard.iter().flat_map(|guard| guard.children.values())
+    }
+
     /// The control plane of its node, once that has started.
     pub fn control(&self) -> Option<&Control> {
         self.node.as_ref()?.control.get()
@@ -189,6 +195,7 @@ impl Machine {
         let process = Process::new();
         let skipping = process.spawn(async move { pando_node::number_floor::record(&data).await });
         process.result(skipping).expect("no panic").expect("the numbers can be skipped");
+        self.lose_power();
     }
 
     /// Restarts the machine with the name, the machine id and a copy of the data folder of another one.

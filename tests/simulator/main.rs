@@ -19,6 +19,7 @@ mod machine;
 mod mail;
 mod network;
 mod obituaries;
+mod order;
 mod parts;
 mod planned;
 mod process;

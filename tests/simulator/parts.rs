@@ -18,9 +18,15 @@ pub const PATIENCE_MS: u64 = 5_000;
 pub const MEMBER: &str = "member";
 /// The program of jobs. It succeeds after a moment.
 pub const JOB: &str = "job";
+pub const FIRST_MEMBER: &str = "/group/a";
+pub const SECOND_MEMBER: &str = "/group/b";
+/// The job that must succeed before [`DEPENDENT`] starts.
+pub const DEPENDENCY: &str = "/after/job";
+pub const DEPENDENT: &str = "/after/late";
 pub const KEPT: &str = "/kept/kept";
 pub const EVERY_NODE: &str = "/every-node/";
 pub const CRON_JOB: &str = "/cron/job";
+pub const CRON_EVERY_MS: u64 = 2_000;
 /// The children that are spawned from the template.
 pub const SPAWNED: [&str; 2] = ["/template/session/alice", "/template/session/bob"];
 
@@ -95,7 +101,7 @@ impl Part {
                 format!("strategy = 'one_for_all'\n{}{}", child("a", "'member'", ""), child("b", "'member'", ""))
             }
             Self::After => job("job = true\nretries = 100") + &child("late", "'late'", "after = ['job']"),
-            Self::Cron => job("cron = '*/2 * * * * *'\nzone = 'UTC'"),
+            Self::Cron => job(&format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000)),
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
             Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,

@@ -87,7 +87,7 @@ impl Safety {
 fn no_child_runs_twice(machines: &[Machine]) {
     let mut running = BTreeMap::new();
     for (index, machine) in machines.iter().enumerate().filter(|(_, machine)| !machine.has_just_slept()) {
-        for child in machine.guard.iter().flat_map(|guard| guard.children.values()) {
+        for child in machine.children() {
             if let Some(other) = running.insert(&child.path, index).filter(|_| !child.continues()) {
                 violate("no child runs twice", format!("{} runs on n{} and n{}", child.path, other + 1, index + 1));
             }

@@ -50,7 +50,7 @@ impl Serving {
 }
 
 fn copies_on(machine: &Machine) -> impl Iterator<Item = &Child> {
-    machine.guard.iter().flat_map(|guard| guard.children.values()).filter(|child| child.continues())
+    machine.children().filter(|child| child.continues())
 }
 
 /// Whether the child's node is drained, or the rules have asked this incarnation to stop.

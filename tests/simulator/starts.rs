@@ -1,7 +1,8 @@
-//! Checks during a fault that every child runs again in time, and that a node which was lost attracts no work.
+//! Checks during a fault that every child runs again in time, and that a half-broken node attracts no work.
 //!
 //! The first promise holds while the cluster [commits quickly](crate::requests), and one machine without any fault is
-//! up and not drained. It does not hold for a child that is tied to its node, or for a job.
+//! up and not drained. A pool on every node is owed only on such machines, and a cron job owes its next run. The
+//! promise does not hold for a child with `"keep"`, or for a job that runs once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +13,23 @@ use pando_supervision::cluster::Node;
 use crate::availability::Availability;
 use crate::clients::CRASHER;
 use crate::machine::Machine;
-use crate::parts::{CRON_JOB, KEPT, PATIENCE_MS, PATIENT, WEB};
+use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, Part, WEB};
 use crate::requests::commits_quickly;
-use crate::schedule::Setup;
-use crate::surroundings::{now, scaled, violate};
+use crate::schedule::{FaultKind, Setup};
+use crate::surroundings::{now, scaled, shared, violate};
 
 /// A child must be ready within this time, and the time that its program needs. The limit allows for a lease, and for
 /// one node that gives the run back.
 const READY_MS: u64 = 8_000;
 /// A node counts as lost lately for this long. The cluster avoids it for a minute after its return.
 const LATELY_MS: u64 = 50_000;
+/// The cluster must notice a frozen disk within this time.
+const FROZEN_MS: u64 = 6_000;
 
 #[derive(Default)]
 pub struct Starts {
     /// Since when each child has been owed.
-    owed: BTreeMap<Path, u64>,
+    owed: BTreeMap<String, u64>,
     term: u64,
     /// The machines that any fault has hit.
     hit: BTreeSet<usize>,
@@ -34,13 +37,23 @@ pub struct Starts {
     losses: BTreeMap<usize, (u64, Option<u64>)>,
     excused: BTreeSet<usize>,
     cron_run: Option<Incarnation>,
+    /// Since when the disk of each machine has been frozen, while that machine could tell the leader.
+    frozen: BTreeMap<usize, u64>,
+    /// Whether a wall clock has been ahead. A cron job may then wait until its last time has really passed.
+    has_clock_jumped: bool,
 }
 
 impl Starts {
     /// Notes that a fault has begun on a machine. It may hit a child that was about to be ready.
-    pub fn note_fault(&mut self, machine: usize) {
+    pub fn note_fault(&mut self, machine: usize, kind: FaultKind) {
         self.hit.insert(machine);
+        self.has_clock_jumped |= kind == FaultKind::ClockJump;
+        self.restart_limits();
+    }
+
+    fn restart_limits(&mut self) {
         self.owed.clear();
+        self.frozen.clear();
     }
 
     /// Notes that the operator drains a machine. The end of the drain also ends the node's penalty.
@@ -54,18 +67,29 @@ impl Starts {
             let takes_work = |node: &Node| node.current.is_some() && !node.drained && node.losses == 0;
             !self.hit.contains(&index) && availability.is_served(index, now()) && nodes[index].is_some_and(takes_work)
         };
-        let healthy = (0..machines.len()).find(|index| is_healthy(*index));
-        self.check_cron_run(machines, &nodes, cluster, healthy);
+        let healthy = Vec::from_iter((0..machines.len()).filter(|index| is_healthy(*index)));
+        self.check_cron_run(machines, &nodes, cluster, healthy.first().copied());
         let has_new_leader = std::mem::replace(&mut self.term, availability.term) != availability.term;
-        if has_new_leader || healthy.is_none() || !commits_quickly(machines, availability) {
-            return self.owed.clear();
+        if has_new_leader || healthy.is_empty() || !commits_quickly(machines, availability) {
+            return self.restart_limits();
         }
-        let served = (0..machines.len()).filter(|index| availability.is_served(*index, now()));
-        let children = served.flat_map(|index| &machines[index].guard).flat_map(|guard| guard.children.values());
-        let ready = BTreeSet::from_iter(children.filter(|child| child.serves(now())).map(|child| child.path.as_str()));
+        let served = Vec::from_iter((0..machines.len()).filter(|index| availability.is_served(*index, now())));
+        let frozen = served.iter().filter(|index| shared().disks[**index].is_frozen);
+        self.frozen = frozen.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
+
+        let children = served.iter().flat_map(|index| machines[*index].children());
+        let ready = children.filter(|child| child.serves(now()) || child.path == CRON_JOB);
+        let mut ready = BTreeSet::from_iter(ready.map(|child| child.path.as_str()));
+        ready.extend(self.has_clock_jumped.then_some(CRON_JOB));
         let missing = cluster.members.keys().filter(|path| !ready.contains(path.as_str()));
-        let missing = Vec::from_iter(missing.filter_map(|path| Some((path, limit_of(path, setup, cluster)?))));
-        self.owed.retain(|path, _| missing.iter().any(|(other, _)| *other == path));
+        let mut missing =
+            BTreeMap::from_iter(missing.filter_map(|path| Some((path.to_string(), limit_of(path, setup, cluster)?))));
+        for index in healthy.into_iter().filter(|_| setup.has(Part::EveryNode)) {
+            if !machines[index].children().any(|child| child.path.starts_with(EVERY_NODE)) {
+                missing.insert(format!("the worker of {EVERY_NODE} on n{}", index + 1), scaled(READY_MS));
+            }
+        }
+        self.owed.retain(|path, _| missing.contains_key(path));
         for (path, limit) in missing {
             if *self.owed.entry(path.clone()).or_insert_with(now) + limit < now() {
                 violate("a child starts in time", format!("{path} has not been ready for {limit} ms"));
@@ -86,9 +110,11 @@ impl Starts {
         let chosen = chosen.filter(|chosen| !self.excused.contains(chosen));
         // This uses the losses of the last state, because the node may have been lost after it got the run.
         let lost_at = chosen.and_then(|chosen| self.losses.get(&chosen)?.1).filter(|at| now() < at + LATELY_MS);
-        if let (Some(chosen), Some(healthy), Some(_)) = (chosen, healthy, lost_at) {
-            let details =
-                format!("{CRON_JOB} went to n{}, which was lost lately, and not to n{}", chosen + 1, healthy + 1);
+        let frozen_at =
+            chosen.and_then(|chosen| self.frozen.get(&chosen)).filter(|at| **at + scaled(FROZEN_MS) < now());
+        let why = lost_at.map(|_| "which was lost lately").or(frozen_at.map(|_| "whose disk hangs"));
+        if let (Some(chosen), Some(healthy), Some(why)) = (chosen, healthy, why) {
+            let details = format!("{CRON_JOB} went to n{}, {why}, and not to n{}", chosen + 1, healthy + 1);
             violate("healthy nodes come first", details);
         }
         for (index, node) in nodes.iter().enumerate() {
@@ -107,6 +133,7 @@ fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
     let spec = &process.spec;
     let is_exempt = spec.job.is_some() || spec.on_every_node || path.as_str() == KEPT;
     let own = match spec.command.program.as_str() {
+        _ if path.as_str() == CRON_JOB => CRON_EVERY_MS,
         _ if is_exempt => return None,
         CRASHER => return None,
         WEB => setup.web_start_ms,

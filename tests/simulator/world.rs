@@ -14,8 +14,10 @@ use self::recovery::Phase;
 use crate::availability::Availability;
 use crate::books::Books;
 use crate::clients::Clients;
+use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
+use crate::order::StartOrder;
 use crate::parts::Part;
 use crate::random::Random;
 use crate::requests::Requests;
@@ -42,6 +44,7 @@ struct World {
     requests: Requests,
     serving: Serving,
     starts: Starts,
+    order: StartOrder,
     /// Whether a machine has lost the proof that its children have ended, which `"keep"` needs.
     may_lose_kept_child: bool,
     has_disaster: bool,
@@ -112,6 +115,7 @@ impl World {
             requests: Requests::new(nodes),
             serving: Serving::default(),
             starts: Starts::default(),
+            order: StartOrder::default(),
             may_lose_kept_child: false,
             has_disaster: false,
             longest_pause: Cell::default(),
@@ -148,6 +152,7 @@ impl World {
         }
         self.books.interrupted.retain(|(_, path)| !planned::is_stopped_for_it(cluster, path));
         self.availability.check(&self.machines, applied, is_sending, &mut self.books);
+        self.order.check(&self.machines, cluster, &mut self.books);
         if self.setup.is_varied {
             self.requests.check(&self.machines, &self.availability, cluster, &self.books);
             self.serving.check(&self.machines, &self.availability, cluster);
@@ -168,8 +173,9 @@ impl World {
         };
         for index in targets {
             trace(format!("FAULT {fault} hits n{}", index + 1));
-            self.starts.note_fault(index);
-            self.may_lose_kept_child |= matches!(fault.kind, FaultKind::Power | FaultKind::Wipe);
+            self.starts.note_fault(index, fault.kind);
+            self.may_lose_kept_child |=
+                fault.kind == FaultKind::Wipe || (fault.kind == FaultKind::Power && is_container(index));
             let machine = &mut self.machines[index];
             match fault.kind {
                 FaultKind::Kill => machine.kill_node(),

@@ -60,8 +60,7 @@ impl World {
     }
 
     fn check_incarnations(&self, before: &Cluster) {
-        let children =
-            self.machines.iter().flat_map(|machine| &machine.guard).flat_map(|guard| guard.children.values());
+        let children = self.machines.iter().flat_map(Machine::children);
         for child in children.filter(|child| child.incarnation < Incarnation(before.head.next_incarnation)) {
             violate("incarnations only grow", format!("{} runs as incarnation {}", child.path, child.incarnation));
         }

@@ -88,14 +88,14 @@ impl World {
 
     fn missing_children(&self, cluster: &Cluster) -> Option<String> {
         let machines = self.unbroken_machines().count();
-        let mut steady = Vec::from_iter(self.unbroken_machines().flat_map(children_on));
+        let mut steady = Vec::from_iter(self.unbroken_machines().flat_map(Machine::children));
         // A broken machine may keep the children that the cluster knows to be there.
         for machine in (0..self.machines.len()).filter(|index| self.is_broken(*index)) {
             let counts = |child: &&Child| {
                 let run = cluster.run(&child.path.parse().expect("a path"));
                 run.is_some_and(|run| run.incarnation == child.incarnation) && !child.path.starts_with(EVERY_NODE)
             };
-            steady.extend(children_on(&self.machines[machine]).filter(counts));
+            steady.extend(self.machines[machine].children().filter(counts));
         }
         steady.retain(|child| child.serves(now()));
         let is_kept_lost = (self.may_lose_kept_child || !self.active.is_empty())
@@ -121,7 +121,7 @@ impl World {
         } else if crashes <= MAX_RESTARTS {
             Some(format!("a budget of {MAX_RESTARTS} ended after {crashes} crashes"))
         } else {
-            let ending = self.unbroken_machines().flat_map(children_on).find(|child| !child.serves(now()));
+            let ending = self.unbroken_machines().flat_map(Machine::children).find(|child| !child.serves(now()));
             ending.map(|child| format!("{} still runs", child.path))
         }
     }
@@ -133,8 +133,4 @@ impl World {
     fn unbroken_machines(&self) -> impl Iterator<Item = &Machine> {
         (0..self.machines.len()).filter(|index| !self.is_broken(*index)).map(|index| &self.machines[index])
     }
-}
-
-fn children_on(machine: &Machine) -> impl Iterator<Item = &Child> {
-    machine.guard.iter().flat_map(|guard| guard.children.values())
 }

@@ -1,0 +1,58 @@
+//! Checks each start of a process against the rules for groups, `after` and cron jobs.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::ids::Incarnation;
+use pando_supervision::Cluster;
+
+use crate::books::Books;
+use crate::machine::Machine;
+use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, SECOND_MEMBER};
+use crate::surroundings::violate;
+
+#[derive(Default)]
+pub struct StartOrder {
+    /// Whether the first member of the group has started since the last start of the second.
+    has_first_started: bool,
+    /// The scheduled times for which the cron job has started.
+    cron_times: BTreeSet<u64>,
+}
+
+impl StartOrder {
+    pub fn check(&mut self, machines: &[Machine], cluster: &Cluster, books: &mut Books) {
+        for (path, incarnation) in books.started.drain(..) {
+            match path.as_str() {
+                FIRST_MEMBER => self.check_first_member(machines),
+                SECOND_MEMBER => self.check_second_member(),
+                DEPENDENT if !books.succeeded.contains(DEPENDENCY) => {
+                    violate("a child waits for its dependency", format!("{path} starts before its job has succeeded"));
+                }
+                CRON_JOB => self.check_cron_run(incarnation, cluster),
+                _ => {}
+            }
+        }
+    }
+
+    fn check_first_member(&mut self, machines: &[Machine]) {
+        self.has_first_started = true;
+        let awake = machines.iter().filter(|machine| !machine.has_just_slept());
+        if awake.flat_map(Machine::children).any(|child| child.path == SECOND_MEMBER) {
+            violate("a group restarts as one", format!("{FIRST_MEMBER} starts while {SECOND_MEMBER} still runs"));
+        }
+    }
+
+    fn check_second_member(&mut self) {
+        if !std::mem::take(&mut self.has_first_started) {
+            violate("a group restarts as one", format!("{SECOND_MEMBER} starts without a new {FIRST_MEMBER}"));
+        }
+    }
+
+    fn check_cron_run(&mut self, incarnation: Incarnation, cluster: &Cluster) {
+        let path = CRON_JOB.parse().expect("a path");
+        let is_current = cluster.run(&path).is_some_and(|run| run.incarnation == incarnation);
+        let time = cluster.process(&path).filter(|_| is_current).and_then(|process| process.occasion()?.time);
+        if time.is_some_and(|time| !self.cron_times.insert(time)) {
+            violate("a scheduled time runs once", format!("{CRON_JOB} repeats a run as incarnation {incarnation}"));
+        }
+    }
+}
