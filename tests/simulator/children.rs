@@ -11,6 +11,7 @@ use std::time::Duration;
 use pando_node_guard::messages::{EndedHow, RunEnding, StartOrder};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::Signal;
+use pando_supervision::Cluster;
 use serde_json::{Value, json};
 
 use crate::books::{Books, Crash};
@@ -78,6 +79,11 @@ impl Child {
     /// Whether its `on_disconnect` lets it outlive the lease.
     pub fn outlives_lease(&self) -> bool {
         self.continues() || self.program == PATIENT || self.path == KEPT
+    }
+
+    /// Whether the cluster knows it as the run of its child.
+    pub fn is_current_in(&self, cluster: &Cluster) -> bool {
+        cluster.run(&self.path.parse().expect("a path")).is_some_and(|run| run.incarnation == self.incarnation)
     }
 
     /// Whether it is ready, and goes on.

@@ -77,7 +77,10 @@ impl Starts {
         let frozen = served.iter().filter(|index| shared().disks[**index].is_frozen);
         self.frozen = frozen.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
 
-        let children = served.iter().flat_map(|index| machines[*index].children());
+        // A starved node may keep its lease, and its children then rightly stay there.
+        let starved = machines.iter().filter(|machine| machine.condition.starved_ms > 0);
+        let staying = starved.flat_map(Machine::children).filter(|child| child.is_current_in(cluster));
+        let children = served.iter().flat_map(|index| machines[*index].children()).chain(staying);
         let ready = children.filter(|child| child.serves(now()) || child.path == CRON_JOB);
         let mut ready = BTreeSet::from_iter(ready.map(|child| child.path.as_str()));
         ready.extend(self.has_clock_jumped.then_some(CRON_JOB));

@@ -91,10 +91,7 @@ impl World {
         let mut steady = Vec::from_iter(self.unbroken_machines().flat_map(Machine::children));
         // A broken machine may keep the children that the cluster knows to be there.
         for machine in (0..self.machines.len()).filter(|index| self.is_broken(*index)) {
-            let counts = |child: &&Child| {
-                let run = cluster.run(&child.path.parse().expect("a path"));
-                run.is_some_and(|run| run.incarnation == child.incarnation) && !child.path.starts_with(EVERY_NODE)
-            };
+            let counts = |child: &&Child| child.is_current_in(cluster) && !child.path.starts_with(EVERY_NODE);
             steady.extend(self.machines[machine].children().filter(counts));
         }
         steady.retain(|child| child.serves(now()));
