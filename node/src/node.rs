@@ -18,6 +18,7 @@ use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, forward_beat};
+use pando_node_consensus::stalled_leader;
 use pando_node_frontends::http;
 use pando_node_frontends::services::{self, DnsSockets, ServiceSetup};
 use pando_node_frontends::web::Dashboard;
@@ -151,6 +152,8 @@ fn serve_sessions(
     let Resources { config, stop, .. } = resources;
     let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
     tasks.spawn(lease_task.run().boxed());
+    let hand_over = stalled_leader::watch(control.clone(), handle.clone(), resources.troubles.clone());
+    tasks.spawn(until_stopped(stop, hand_over));
     tasks.spawn_on(until_stopped(stop, control.clone().signal_node_changes()), &Pool::Work.handle());
     tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());
     (control, handle)

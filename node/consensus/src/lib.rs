@@ -19,6 +19,7 @@ pub mod instruments;
 pub mod raft;
 pub mod schedules;
 pub mod sessions;
+pub mod stalled_leader;
 pub mod storage;
 pub mod survivor;
 pub mod troubles;
