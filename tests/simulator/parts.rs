@@ -82,7 +82,9 @@ impl Part {
         let child = |id: &str, command: &str, keys: &str| {
             format!("[[children]]\nid = '{id}'\ncommand = [{command}]\nmax_node_losses = 'unlimited'\n{keys}\n")
         };
-        let job = |keys: &str| format!("[[children]]\nid = '{JOB}'\ncommand = ['{JOB}', '100']\n{keys}\n");
+        let job = |lasts_ms: u64, keys: &str| {
+            format!("[[children]]\nid = '{JOB}'\ncommand = ['{JOB}', '{lasts_ms}']\n{keys}\n")
+        };
         let text = match self {
             Self::Web => child(
                 WEB,
@@ -100,8 +102,10 @@ impl Part {
             Self::Group => {
                 format!("strategy = 'one_for_all'\n{}{}", child("a", "'member'", ""), child("b", "'member'", ""))
             }
-            Self::After => job("job = true\nretries = 100") + &child("late", "'late'", "after = ['job']"),
-            Self::Cron => job(&format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000)),
+            Self::After => job(100, "job = true\nretries = 100") + &child("late", "'late'", "after = ['job']"),
+            Self::Cron => {
+                job(CRON_EVERY_MS * 2 / 3, &format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000))
+            }
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
             Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,

@@ -44,3 +44,8 @@ fn is_deploy(reason: StopReason) -> bool {
 fn servers(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     cluster.members.keys().filter(|path| path.index().is_some() && path.as_str().starts_with(SERVERS))
 }
+
+/// Whether a drain has stopped this child. The drain itself may have begun and ended between two published states.
+pub fn is_stopped_for_drain(cluster: &Cluster, path: &str) -> bool {
+    cluster.run(&path.parse().expect("a path")).is_some_and(|run| run.stopping == Some(StopReason::Drain))
+}

@@ -37,7 +37,7 @@ pub struct Starts {
     losses: BTreeMap<usize, (u64, Option<u64>)>,
     excused: BTreeSet<usize>,
     cron_run: Option<Incarnation>,
-    /// Since when the disk of each machine has been frozen, while that machine could tell the leader.
+    /// Since when each machine has had a frozen disk without being avoided, although it could tell the leader.
     frozen: BTreeMap<usize, u64>,
     /// Whether a wall clock has been ahead. A cron job may then wait until its last time has really passed.
     has_clock_jumped: bool,
@@ -74,8 +74,7 @@ impl Starts {
             return self.restart_limits();
         }
         let served = Vec::from_iter((0..machines.len()).filter(|index| availability.is_served(*index, now())));
-        let frozen = served.iter().filter(|index| shared().disks[**index].is_frozen);
-        self.frozen = frozen.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
+        self.check_frozen_disks(&served, &nodes, cluster);
 
         // A starved node may keep its lease, and its children then rightly stay there.
         let starved = machines.iter().filter(|machine| machine.condition.starved_ms > 0);
@@ -100,6 +99,16 @@ impl Starts {
         }
     }
 
+    fn check_frozen_disks(&mut self, served: &[usize], nodes: &[Option<&Node>], cluster: &Cluster) {
+        let takes_work = |node: &Node| node.current.is_some() && !node.is_avoided(cluster.head.now);
+        let frozen = served.iter().filter(|index| shared().disks[**index].is_frozen && !self.excused.contains(index));
+        let unnoticed = frozen.filter(|index| nodes[**index].is_some_and(takes_work));
+        self.frozen = unnoticed.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
+        if let Some((index, _)) = self.frozen.iter().find(|(_, since)| **since + scaled(FROZEN_MS) < now()) {
+            violate("healthy nodes come first", format!("n{} is not avoided, although its disk hangs", index + 1));
+        }
+    }
+
     fn check_cron_run(
         &mut self,
         machines: &[Machine],
@@ -113,11 +122,9 @@ impl Starts {
         let chosen = chosen.filter(|chosen| !self.excused.contains(chosen));
         // This uses the losses of the last state, because the node may have been lost after it got the run.
         let lost_at = chosen.and_then(|chosen| self.losses.get(&chosen)?.1).filter(|at| now() < at + LATELY_MS);
-        let frozen_at =
-            chosen.and_then(|chosen| self.frozen.get(&chosen)).filter(|at| **at + scaled(FROZEN_MS) < now());
-        let why = lost_at.map(|_| "which was lost lately").or(frozen_at.map(|_| "whose disk hangs"));
-        if let (Some(chosen), Some(healthy), Some(why)) = (chosen, healthy, why) {
-            let details = format!("{CRON_JOB} went to n{}, {why}, and not to n{}", chosen + 1, healthy + 1);
+        if let (Some(chosen), Some(healthy), Some(_)) = (chosen, healthy, lost_at) {
+            let details =
+                format!("{CRON_JOB} went to n{}, which was lost lately, and not to n{}", chosen + 1, healthy + 1);
             violate("healthy nodes come first", details);
         }
         for (index, node) in nodes.iter().enumerate() {
