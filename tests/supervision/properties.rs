@@ -117,6 +117,7 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (planned::run, 202_612_300_605, "pools left a drained node over and over, beside an unstarted temporary child"),
         (planned::run, 202_612_300_186, "the checks took an event about many children for one about their root"),
         (planned::run, 202_612_300_819, "the checks wanted a place for a spare that was dismissed as its group moved"),
+        (planned::run, 202_612_310_728, "a spare worker kept waiting after a new spec had ended its colocation"),
         (policies::run, 7_061, "the checks missed an update that waits for a stopped dependency"),
         (planned::run, 202_612_300_504, "the checks took a new spare for the removed worker with its path"),
         (on_demand::run, 202_612_300_241, "the checks missed a nested group that started and moved in one step"),

@@ -31,7 +31,7 @@ use crate::tree::isolation::retry_failed;
 use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
-use crate::versions::{RULES_4, RULES_5};
+use crate::versions::{RULES_4, RULES_5, RULES_8};
 
 /// The most members that a cluster can hold. A change that would add more is refused.
 pub const MAX_PATHS: usize = 100_000;
@@ -237,6 +237,9 @@ impl Transition<'_> {
             // worker. Its pool removes it when it is no longer needed.
             if self.cluster.member(&path.child(id)).is_none_or(|member| member.removed || !member.is_spare()) {
                 self.remove(&path.child(id), None);
+            } else if self.cluster.follows(RULES_8) {
+                // Its entries in the indexes depend on the supervisors above it, which may have changed.
+                self.reindex(&path.child(id));
             }
         }
         for (below, _) in converting {
