@@ -97,7 +97,7 @@ async fn children_that_use_the_processor_in_every_slot_cost_no_lease() {
 async fn a_thousand_cron_jobs_at_one_time_cost_no_lease_and_no_child() {
     let _alone = crate::MACHINE.lock().await;
     let flags = vec!["--slots=2000".into()];
-    let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::shipped_timers() }).await;
+    let cluster = Cluster::with(Options { voters: 1, flags, ..Options::shipped_timers() }).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let before = cluster.row("/t/a").await.pid;
     let done = cluster.folder().join("done");
