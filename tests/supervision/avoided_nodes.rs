@@ -65,6 +65,18 @@ fn a_lost_node_and_one_with_a_slow_disk_and_one_that_gave_a_run_back_are_passed_
 }
 
 #[test]
+fn a_child_leaves_the_node_that_gave_it_back_although_all_nodes_are_avoided() {
+    let mut world = World::new(&["n1", "n2"]);
+    flap(&mut world, "n1");
+    flap(&mut world, "n2");
+    pass(&mut world, 10);
+    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    assert_eq!(give_back(&mut world, A), "n1");
+    world.settle();
+    assert_eq!(world.node_of(A).unwrap(), "n2");
+}
+
+#[test]
 fn the_time_counts_from_the_return_and_grows_if_the_node_is_lost_again() {
     let mut world = World::new(&["n1", "n2"]);
     world.lose("n1");

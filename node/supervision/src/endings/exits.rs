@@ -402,15 +402,20 @@ impl Transition<'_> {
     }
 
     pub(super) fn note_refusal(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
-        let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
         let why = cause.outermost().map(|cause| cause.message.clone()).unwrap_or_default();
+        self.process(path).refused_by.insert(run.node.clone());
+        self.count_failed_start(path, run, why);
+    }
+
+    /// Raises this child's penalty for the node of `run`, so that placement prefers other nodes for it.
+    pub(crate) fn count_failed_start(&mut self, path: &Path, run: &Run, why: String) {
+        let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
         let process = self.process(path);
         process.refusals.retain(|_, refusal| refusal.count_at(now) > 0);
         let count = process.refusals.get(&run.node).map_or(0, |refusal| refusal.count_at(now)).saturating_add(1);
         let earlier = process.refusals.get(&run.node).filter(|_| keeps_time);
         let failing_for = earlier.map_or(Duration::ZERO, |earlier| earlier.failing_for + (now - earlier.at));
         process.refusals.insert(run.node.clone(), Refusal { count, at: now, why, failing_for });
-        process.refused_by.insert(run.node.clone());
         self.cluster.update_refused(path);
     }
 

@@ -71,6 +71,8 @@ impl Transition<'_> {
             return;
         };
         self.penalize(name, &format!("it could not start {path} in time: {why}"));
+        // After an outage all nodes are avoided, and the child would then come back to this one.
+        self.count_failed_start(path, &run, format!("could not start in time: {}", clipped(why, MAX_WHY)));
         self.end_keeping_copy(path, run, RunEnd::NeverStarted);
         self.stop_next_run(path, name, id);
         self.move_to_healthy_node(path);
