@@ -157,6 +157,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Certificate(Some("pem".into())),
         PeerCall::Sample(NodeSample(METRICS.map(|metric| (metric, Some("/t".parse().unwrap()), 300)).into())),
         PeerCall::Trends,
+        PeerCall::CanWrite,
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so this call is compared without a survey.
@@ -178,6 +179,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerAnswer::IsLeaving(true),
         PeerAnswer::Clock(1_700_000_000_000),
         PeerAnswer::Noted,
+        PeerAnswer::CanWrite(true),
         PeerAnswer::Trends(trends()),
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),

@@ -152,7 +152,12 @@ fn serve_sessions(
     let Resources { config, stop, .. } = resources;
     let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
     tasks.spawn(lease_task.run().boxed());
-    let hand_over = stalled_leader::watch(control.clone(), handle.clone(), resources.troubles.clone());
+    let hand_over = stalled_leader::watch(
+        control.clone(),
+        resources.disk.clone(),
+        resources.peers.clone(),
+        resources.troubles.clone(),
+    );
     tasks.spawn(until_stopped(stop, hand_over));
     tasks.spawn_on(until_stopped(stop, control.clone().signal_node_changes()), &Pool::Work.handle());
     tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());

@@ -38,6 +38,15 @@ fn a_leader_whose_disk_hangs_hands_over_only_if_the_other_voters_can_commit() {
 }
 
 #[test]
+fn a_stalled_leader_counts_on_a_voter_with_a_slow_disk_or_without_a_session() {
+    for fault in ["0+9000:slow-disk:n2:120", "300+1500:kill:n3"] {
+        let faults = format!("0+1:transfer:n1 {fault} 1200+7800:freeze:n1 1300+7700:cut:n1:3");
+        let trace = simulate(&format!("--parts kept --seeds 3 --seconds 1 --faults {faults}"));
+        assert_in_order(&trace, &["only the other voters can commit", "all faults have ended"]);
+    }
+}
+
+#[test]
 fn a_copy_that_serves_goes_on_if_its_node_returns_before_the_replacement_is_ready() {
     let trace = with_faults("0+1:transfer:n1 300+3000:isolate:n3 300+3000:isolate:n4");
     assert_in_order(&trace, &["/web/web/0 starts", "all faults have ended", "/web/web/0 ends"]);

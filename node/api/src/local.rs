@@ -41,6 +41,11 @@ impl LocalChildren {
         self.runner.presence()
     }
 
+    /// The disk of the data folder.
+    pub fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
     /// The free space on the disk of the data folder. It is `None` if the kernel does not report it.
     pub fn disk_space(&self) -> Option<DiskSpace> {
         self.disk.space()

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use pando_node_consensus::control::Control;
 use pando_node_host::peer::{AwaitedReply, PeerCall};
+use pando_node_host::transport::detour::Detours;
 use pando_node_host::transport::{IncomingStream, Lane};
 use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::{NodeName, Path};
@@ -65,7 +66,7 @@ impl Api {
         while let Some(first) = waiting.recv().await {
             let requests = stream::iter([first]).chain(stream::poll_fn(|context| waiting.poll_recv(context)));
             match self.control.as_ref().filter(|control| control.leads() && !self.relays()) {
-                Some(control) => watch_state(control, requests, notify_sender).await,
+                Some(control) => watch_state(control, &self.troubles.detours, requests, notify_sender).await,
                 None => _ = self.watch_leader(requests).await,
             }
             // If the leader cannot be reached, each of these would try it in turn.
@@ -128,9 +129,10 @@ impl Api {
         reader.limit_silence(None);
         // Each item answers one wish, and the other node bounds its wishes.
         let (notify, mut notified) = mpsc::unbounded_channel::<(u64, Option<Asked>)>();
-        let watching = watch_state(control, stream::unfold(reader, next_request), move |ticket, asked| {
-            _ = notify.send((ticket, asked));
-        });
+        let watching =
+            watch_state(control, &self.troubles.detours, stream::unfold(reader, next_request), move |ticket, asked| {
+                _ = notify.send((ticket, asked));
+            });
         let writing = async move {
             loop {
                 let mut frames = Vec::new();
@@ -168,6 +170,7 @@ struct WatchedMailbox<T> {
 /// Watches messages in the state of this node. It returns if the node no longer leads, or has nothing to watch for a while.
 async fn watch_state<T>(
     control: &Control,
+    detours: &Detours,
     requests: impl Stream<Item = (T, AwaitedReply)>,
     mut notify: impl FnMut(T, Option<Asked>),
 ) {
@@ -175,7 +178,7 @@ async fn watch_state<T>(
         (pin!(requests), control.published.clone(), control.leadership.clone());
     let mut mailboxes = BTreeMap::<Path, WatchedMailbox<T>>::new();
     let (mut review_at, mut is_idle) = (Instant::now() + REVIEW_EVERY, false);
-    while control.leads() {
+    while control.leads() && !control.is_left_behind(detours) {
         let is_review = tokio::select! {
             biased;
             () = sleep_until(review_at) => true,

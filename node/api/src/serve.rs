@@ -131,6 +131,7 @@ impl Api {
                 let trends = self.trends.clone();
                 PeerAnswer::Trends(Pool::Read.blocking(move || trends.read().clone()).await)
             }
+            PeerCall::CanWrite => PeerAnswer::CanWrite(self.children.disk().can_write().await),
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {

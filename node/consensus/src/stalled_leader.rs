@@ -1,63 +1,88 @@
-//! Hands over leadership if this leader cannot commit, but the other voters could do so without it.
+//! Hands over leadership if this leader cannot commit, but another voter could.
 //!
 //! Heartbeats need no disk, so Raft keeps a leader that reaches a majority, even if a part of that majority cannot
 //! write. For example, the leader's own disk hangs, and its link to one of two followers breaks.
 
-use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use pando_node_host::disk::Disk;
+use pando_node_host::peer::{PeerAnswer, PeerCall};
+use pando_node_host::transport::{Lane, Peers, detour};
 use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
 use pando_protocol::view::{MemberRole, MemberRow};
+use tokio::time::timeout;
 
 use crate::control::Control;
-use crate::sessions::LeaseTaskHandle;
 use crate::troubles::{TroubleKind, Troubles};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// The log counts as stalled only after a longer time. So a voter whose death has caused that has no such beat.
-const RECENT_BEAT: Duration = Duration::from_secs(1);
+/// A voter that does not say within this time that it can write counts as broken.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 /// Runs on each voter, and never returns.
-pub async fn watch(control: Control, leases: LeaseTaskHandle, troubles: Troubles) {
+pub async fn watch(control: Control, disk: Disk, peers: Peers, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        if !control.leads() || !nodes_with(&troubles, TroubleKind::LogStalled).contains(&control.own) {
+        if !control.leads() || !troubles.has_found(TroubleKind::LogStalled) {
             continue;
         }
-        let mut voters = control.members().await;
-        voters.retain(|member| member.role == MemberRole::Voter);
-        let slow = nodes_with(&troubles, TroubleKind::SlowDisk);
-        let mut working = Vec::new();
-        for voter in voters.iter().filter(|voter| voter.name != control.own && !slow.contains(&voter.name)) {
-            if voter.answers == Some(true) || renews_its_lease(&control, &leases, &voter.name).await {
-                working.push(voter);
-            }
-        }
-        if let Some(successor) = successor(&working, voters.len()) {
+        if let Some(successor) = Box::pin(successor(&control, &disk, &peers)).await {
             tracing::warn!(%successor, "this node hands over leadership, because only the other voters can commit");
             // A node whose disk hangs never learns the result. If it still leads, the next check tries again.
-            _ = control.transfer(Some(successor.clone())).await;
+            _ = control.transfer(Some(successor)).await;
         }
     }
 }
 
-fn nodes_with(troubles: &Troubles, kind: TroubleKind) -> BTreeSet<NodeName> {
-    let of_kind = troubles.all().into_iter().filter(|trouble| TroubleKind::of(trouble) == Some(kind));
-    of_kind.map(|trouble| trouble.node).collect()
-}
-
-/// Whether a node has sent a beat within [`RECENT_BEAT`]. Beats also arrive through other voters.
-async fn renews_its_lease(control: &Control, leases: &LeaseTaskHandle, node: &NodeName) -> bool {
-    let Some(session) = control.cluster().nodes.get(node).and_then(|node| node.current) else { return false };
-    leases.last_beat((node.clone(), session)).await.is_some_and(|beat| beat.elapsed() < RECENT_BEAT)
-}
-
-/// Chooses among the `working` voters, which run and report no slow disk. They must be a majority, because a failed
-/// election would cost all leases. A new leader also helps only if this one cannot reach one of them.
-fn successor<'v>(working: &[&'v MemberRow], votes: usize) -> Option<&'v NodeName> {
-    if working.len() * 2 <= votes || working.iter().all(|voter| voter.answers == Some(true)) {
+/// Finds a voter that reaches a majority which can write. A failed election would cost all leases, so each voter is
+/// asked. A new leader helps only if it reaches a working voter that this one does not reach.
+async fn successor(control: &Control, disk: &Disk, peers: &Peers) -> Option<NodeName> {
+    let mut others = control.members().await;
+    others.retain(|member| member.role == MemberRole::Voter && member.name != control.own);
+    if others.iter().all(is_reached) {
         return None;
     }
-    let reached = working.iter().filter(|voter| voter.answers == Some(true) && voter.lag.is_some());
-    reached.min_by_key(|voter| voter.lag).map(|voter| &voter.name)
+    others.sort_by_key(|voter| voter.lag);
+    let candidates = Vec::from_iter(others.iter().filter(|voter| is_reached(voter) && voter.lag.is_some()));
+    let mut surveys = Vec::new();
+    for candidate in &candidates {
+        surveys.push(working_voters(peers, candidate, &others));
+    }
+    let (has_own_vote, surveys) = tokio::join!(disk.can_write(), join_all(surveys));
+    for (candidate, working) in candidates.into_iter().zip(surveys) {
+        let has_majority = (working.len() + usize::from(has_own_vote)) * 2 > others.len() + 1;
+        if has_majority && working.contains(&candidate) && !working.into_iter().all(is_reached) {
+            return Some(candidate.name.clone());
+        }
+    }
+    None
+}
+
+fn is_reached(voter: &MemberRow) -> bool {
+    voter.answers == Some(true)
+}
+
+/// The voters that `candidate` reaches, and that can write.
+async fn working_voters<'v>(peers: &Peers, candidate: &MemberRow, voters: &'v [MemberRow]) -> Vec<&'v MemberRow> {
+    let mut questions = Vec::new();
+    for voter in voters {
+        questions.push(timeout(ANSWER_LIMIT, can_write(peers, candidate, &voter.name)));
+    }
+    let answers = join_all(questions).await;
+    voters.iter().zip(answers).filter(|(_, answer)| matches!(answer, Ok(Ok(true)))).map(|(voter, _)| voter).collect()
+}
+
+/// Asks `voter` through `via`, which may be that voter itself.
+async fn can_write(peers: &Peers, via: &MemberRow, voter: &NodeName) -> io::Result<bool> {
+    let (mut writer, mut reader) = match via.name == *voter {
+        true => peers.open(Lane::Session, Channel::Peer, voter, &via.address, ANSWER_LIMIT).await?,
+        false => detour::open(peers, (&via.name, &via.address), voter, Channel::Peer, ANSWER_LIMIT).await?,
+    };
+    writer.send(&PeerCall::CanWrite).await?;
+    writer.finish();
+    let answer: PeerAnswer = reader.expect_answer().await?;
+    Ok(answer == PeerAnswer::CanWrite(true))
 }

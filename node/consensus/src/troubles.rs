@@ -147,6 +147,11 @@ impl Troubles {
         });
     }
 
+    /// Whether this node itself sees a trouble of this kind.
+    pub fn has_found(&self, kind: TroubleKind) -> bool {
+        self.found.borrow().keys().any(|(found, _)| *found == kind)
+    }
+
     /// Stores the report of another node, which replaces that node's previous report.
     pub fn take_report(&self, from: NodeName, troubles: Vec<Trouble>) {
         self.reports().insert(from, (Instant::now(), troubles));

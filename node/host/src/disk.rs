@@ -22,6 +22,8 @@ use crate::threads::DiskThreads;
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// The probe removes this file, which never exists. That writes nothing, but it waits if the file system is frozen.
 const PROBE_FILE: &str = ".probe";
+/// A disk whose operations take longer than this is of no use for an election.
+const WRITE_LIMIT: Duration = Duration::from_millis(600);
 
 /// The disk of a data folder. Clones share the measurements. No method blocks the calling thread.
 #[derive(Debug, Clone)]
@@ -107,6 +109,11 @@ impl Disk {
     pub async fn thawed(&self) {
         let folder = self.folder.clone();
         self.run(move || probe(&folder)).await;
+    }
+
+    /// Whether a write would succeed soon. A disk that is only slow passes this test.
+    pub async fn can_write(&self) -> bool {
+        self.hangs_for() < WRITE_LIMIT && tokio::time::timeout(WRITE_LIMIT, self.thawed()).await.is_ok()
     }
 
     /// Keeps [`Self::space`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.

@@ -90,6 +90,8 @@ pub enum PeerCall {
     Sample(NodeSample),
     /// Asks a voter for its samples of the last hour.
     Trends,
+    /// Asks whether the receiver can write to its disk now.
+    CanWrite,
 }
 
 /// A message whose sender waits for its reply.
@@ -139,6 +141,8 @@ pub enum PeerAnswer {
     Noted,
     /// The answer to [`PeerCall::Trends`].
     Trends(TrendRecord),
+    /// The answer to [`PeerCall::CanWrite`].
+    CanWrite(bool),
 }
 
 /// A request about files from one node to another.

@@ -41,10 +41,12 @@ pub async fn of(
     if others.is_empty() {
         return Duplicate::None;
     }
+    // A grant would end a listed session at once, although its children may run until its lease ends.
+    let lists_other = others.iter().any(|id| request.proven_over.contains(id));
     let ages = lease_task.ages().await;
     let renewed = others.into_iter().filter_map(|id| Some((*ages.get(&(request.node.clone(), id))?, id))).min();
     let Some((_, id)) = renewed.filter(|(age, _)| *age < alive_within(lease_task.lease)) else {
-        return Duplicate::None;
+        return if lists_other { Duplicate::Perhaps } else { Duplicate::None };
     };
     // A fresh lease does not show that the other process lives, because the leader also extends leases by itself after
     // an election or a stall. So check when that process last asked for a renewal (a beat).
