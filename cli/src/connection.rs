@@ -11,11 +11,13 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::{Client, ClientError, Items};
+use pando_protocol::disk::DiskUsage;
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::job::JobRow;
 use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
+use pando_protocol::problem::Problem;
 use pando_protocol::rejection::Rejection;
 pub use pando_protocol::sentences::unconfirmed;
 use pando_protocol::service::InstanceRow;
@@ -192,6 +194,20 @@ impl Connection {
         match self.read(Query::Troubles, Freshness::Stale, take).await {
             Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
             read => Ok(read?.value),
+        }
+    }
+
+    /// The problems of the cluster.
+    pub async fn problems(&self, freshness: Freshness) -> Result<Read<Vec<Problem>>, Failure> {
+        let take = |found| if let Found::Problems(problems) = found { Some(problems) } else { None };
+        self.read(Query::Problems(None), freshness, take).await
+    }
+
+    /// What takes the space on a node, after it has deleted the folders in `remove`.
+    pub async fn disk(&self, node: &NodeName, remove: Vec<Path>) -> Result<DiskUsage, Failure> {
+        match self.client.call(Call::Disk { node: node.clone(), remove }, LONGEST_CALL).await? {
+            Reply::Disk(usage) => Ok(*usage),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -395,6 +411,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
         Reply::Task(_) => "a request about the streams of a task",
+        Reply::Disk(_) => "a request about a disk",
         Reply::Certificate(_) => "a request about a certificate",
         Reply::Written(_) => "the outcomes of several changes",
     };

@@ -5,7 +5,10 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Try Pando", &["dev"]),
     ("Deploy", &["apply", "check", "diff", "spec", "revert", "delete", "wait"]),
-    ("See what happens", &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard"]),
+    (
+        "See what happens",
+        &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard", "alert"],
+    ),
     ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine"]),
     ("Run work on request", &["run", "job", "spawn", "despawn"]),
     ("Work with messages", &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"]),
@@ -20,7 +23,7 @@ const EXAMPLES: [(&str, &[&str]); 23] = [
     ("diff", &["shop.toml --exit-code"]),
     ("check", &["shop.toml"]),
     ("revert", &["shop --list", "shop --wait"]),
-    ("status", &["--output json"]),
+    ("status", &["--check", "--output json"]),
     ("tree", &["/shop", "--watch"]),
     ("explain", &["/shop/web"]),
     ("logs", &["/shop/web --follow", "/shop --since 10m"]),
@@ -34,7 +37,7 @@ const EXAMPLES: [(&str, &[&str]); 23] = [
     ("ask", &["/shop/orders hello"]),
     ("mailbox", &["/shop/orders", "pause /shop/orders"]),
     ("dead-letters", &["ls /shop/orders", "redrive /shop/orders --dry-run"]),
-    ("node", &["ls", "drain n2"]),
+    ("node", &["ls", "drain n2", "disk"]),
     ("certs", &["--ca ca --operator olga", "renew --ca ca --nodes", "revoke olga"]),
     ("token", &["create ci --role admin --path /shop"]),
 ];

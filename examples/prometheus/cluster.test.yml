@@ -350,7 +350,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n1, severity: critical }
             exp_annotations:
-              summary: "the disk of n1 is nearly full: a voter that cannot write its log exits"
+              summary: "the disk of n1 is nearly full: a node with a full disk takes no new children"
               todo: "free space, or move the data folder to a larger disk"
       - eval_time: 9m
         alertname: PandoDiskFilling

@@ -129,7 +129,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "the disk of {{ $labels.instance }} is nearly full: a voter that cannot write its log exits"
+          summary: "the disk of {{ $labels.instance }} is nearly full: a node with a full disk takes no new children"
           todo: "free space, or move the data folder to a larger disk"
       - alert: PandoDiskSlow
         expr: histogram_quantile(0.99, sum by (cluster, job, le, instance) (rate(pando_log_sync_seconds_bucket[5m]))) > 0.2

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
-use pando_node_consensus::storage::retention::DEFAULT_LOG_BYTES;
 use pando_node_frontends::http::HttpsConfig;
 use pando_node_telemetry::traces::Collector;
 use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
@@ -58,9 +57,9 @@ pub struct Arguments {
     #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = values::slots)]
     slots: u32,
     /// Size of a voter's Raft log, such as 64MiB. Whenever the log has grown by this much, the voter takes a snapshot
-    /// and deletes older entries
-    #[arg(long, env = "PANDO_NODE_LOG_SIZE", default_value_t = DEFAULT_LOG_BYTES >> 20, value_name = "SIZE", value_parser = values::log_mebibytes)]
-    log_size: u64,
+    /// and deletes older entries [default: 64MiB, or a 32nd of a smaller disk]
+    #[arg(long, env = "PANDO_NODE_LOG_SIZE", value_name = "SIZE", value_parser = values::log_mebibytes)]
+    log_size: Option<u64>,
     /// Memory that the node process may use, such as 512MiB or 2GiB. The node also obeys its cgroup and ulimit. It refuses messages
     /// before it reaches the limit
     #[arg(long, env = "PANDO_NODE_MEMORY_LIMIT", value_name = "SIZE", value_parser = values::memory)]
@@ -196,8 +195,8 @@ pub struct Config {
     pub labels: Vec<Label>,
     /// Its capacity.
     pub slots: u32,
-    /// The size of the Raft log, from which all bounds of log and snapshots follow. Default [`DEFAULT_LOG_BYTES`].
-    pub log_bytes: u64,
+    /// The size of the Raft log, from which all bounds of log and snapshots follow. The default depends on the disk.
+    pub log_bytes: Option<u64>,
     /// The bytes of memory that it may use. With `None` only the limits of the system count.
     pub memory_limit: Option<u64>,
     /// The address for metrics and health, if any.
@@ -363,7 +362,7 @@ impl Arguments {
             joins: join,
             labels: labels.concat(),
             slots,
-            log_bytes: log_size << 20,
+            log_bytes: log_size.map(|mebibytes| mebibytes << 20),
             memory_limit,
             rules: pando_supervision::RULES,
             hold_rules,

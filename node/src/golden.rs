@@ -158,6 +158,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Sample(NodeSample(METRICS.map(|metric| (metric, Some("/t".parse().unwrap()), 300)).into())),
         PeerCall::Trends,
         PeerCall::CanWrite,
+        PeerCall::Disk(vec!["/t".parse().unwrap()]),
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so this call is compared without a survey.

@@ -123,8 +123,10 @@ impl StartedNode {
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
-        // Simulated children use no memory or CPU, and a simulation needs no plots.
+        // Simulated children use no memory, CPU or folders, and a simulation needs no plots and no list of problems.
         if pando_node_host::simulated::simulator().is_none() {
+            tasks.spawn_on(until_stopped(stop, api.clone().keep_room()), &Pool::Work.handle());
+            tasks.spawn_on(until_stopped(stop, api.clone().watch_problems()), &Pool::Work.handle());
             let counts = resources.service_counts.clone();
             let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
             tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(Box::new(connections))), &Pool::Work.handle());
@@ -193,6 +195,8 @@ fn serve_api(
         build: resources.build.clone(),
         upgrade: resources.upgrade.clone(),
         backing_up: Default::default(),
+        clearing: Default::default(),
+        problems: Default::default(),
         unserved: Default::default(),
         revocations: Default::default(),
         trends: Default::default(),
@@ -207,7 +211,8 @@ fn serve_api(
         );
         tasks.spawn(until_stopped(stop, identify));
         tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
-        let follow = pando_node_api::file_upkeep::run(resources.files.clone(), control, freshness);
+        let follow =
+            pando_node_api::file_upkeep::run(resources.files.clone(), resources.disk.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
     if let Some((control, freshness_ends)) = control.zip(freshness_ends) {

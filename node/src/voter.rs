@@ -21,11 +21,12 @@ use pando_node_consensus::raft::{
 use pando_node_consensus::sessions::MARGIN;
 use pando_node_consensus::storage::identity::DataFolder;
 use pando_node_consensus::storage::log::{Cut, LogOptions, LogStore};
-use pando_node_consensus::storage::retention::{Limits, Retention};
+use pando_node_consensus::storage::retention::{Limits, Retention, default_log_bytes};
 use pando_node_consensus::storage::snapshot::SnapshotStore;
 use pando_node_consensus::troubles::{WallClock, leader};
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
+use pando_node_host::disk::DiskSpace;
 use pando_node_host::memory::Memory;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
@@ -57,7 +58,8 @@ impl ControlPlane {
         let Resources { config, folder, disk, credentials, peers, directory, memory, troubles, stop, .. } = resources;
         let floor = crate::number_floor::load(&config.data)?;
         let rules = Rules { known: config.rules, ..RULES };
-        let (mut storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
+        let log_bytes = config.log_bytes.unwrap_or_else(|| default_log_bytes(DiskSpace::of_folder(&config.data)));
+        let (mut storage, machine) = VoterStorage::open(log_bytes, folder, memory, rules)?;
         storage.log = storage.log.on(disk.clone());
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
@@ -84,7 +86,7 @@ impl ControlPlane {
         let retention = Retention {
             log: log.clone(),
             snapshots: snapshots.clone(),
-            limits: Limits::for_size(config.log_bytes),
+            limits: Limits::for_size(log_bytes),
             on_disk: ends.on_disk,
         };
         let evidence = Evidence::default();
@@ -171,12 +173,12 @@ impl VoterStorage {
     ///
     /// Fails if a file is damaged or needs newer rules.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
-    pub fn open(config: &Config, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
+    pub fn open(log_bytes: u64, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
         let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
         let instruments = Instruments::default();
         let (machine, published, events) =
             StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
-        let options = LogOptions::for_size(config.log_bytes).within_memory(memory.reading().usable);
+        let options = LogOptions::for_size(log_bytes).within_memory(memory.reading().usable);
         let log = LogStore::open(&folder.log(), &options).context("cannot open the log")?;
         for Cut { path, offset, bytes } in log.cuts() {
             tracing::warn!(

@@ -173,6 +173,7 @@ impl Client {
                 | Call::Files(_)
                 | Call::Task(_)
                 | Call::Certificate { .. }
+                | Call::Disk { .. }
         );
         let begun = Instant::now();
         let mut tried = Vec::new();

@@ -8,7 +8,7 @@
 //! | 6. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
 //! | 5. Requests and answers | `message` |
 //! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `deploy` |
-//! | 3. Parts of requests | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `trouble` |
+//! | 3. Parts of requests | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `trouble`, `disk`, `problem` |
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
 //! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
 //!
@@ -22,6 +22,7 @@ pub(crate) mod checksum;
 pub mod codec;
 pub(crate) mod cron_fields;
 pub mod deploy;
+pub mod disk;
 pub mod files;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
@@ -39,6 +40,7 @@ pub mod message;
 pub mod on_demand;
 pub mod operation;
 pub mod package;
+pub mod problem;
 pub mod readiness;
 pub mod rejection;
 pub mod role;

@@ -90,3 +90,5 @@ class Grove:
             for node in nodes:
                 self.run("dev", "start", node)
             self.wait_for_nodes()
+            for node in self.json("node", "ls"):
+                self.run("node", "undrain", node["name"])

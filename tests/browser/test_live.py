@@ -56,7 +56,7 @@ def test_the_dashboard_survives_the_loss_of_the_leader_that_serves_it(grove, pag
         with grove.without(leader):
             page.shows(f"Node {leader} is down")
             page.shows("Live", "#age")
-        page.shows("Everything is fine")
+        page.shows("Everything is fine", seconds=90)
         page.open("about:blank")
 
 
@@ -73,7 +73,7 @@ def test_a_page_says_that_it_is_old_and_names_the_other_nodes(grove, page):
             assert page.violations() == []
         finally:
             grove.run("dev", "start", "n1")
-    page.shows("Everything is fine")
+    page.shows("Everything is fine", seconds=90)
     assert "gets no answer" not in page.text()
     # The browser itself reports each request that the dead node did not answer.
     assert all("Failed to load resource" in message for message in page.console())

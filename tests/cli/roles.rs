@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 28] = [
+const READING: [&str; 29] = [
     "certs revoked",
     "spec t",
     "rebalance --dry-run",
@@ -20,6 +20,7 @@ const READING: [&str; 28] = [
     "wait /t",
     "node ls",
     "node limits",
+    "node disk",
     "revert t --list",
     "cluster status",
     "cluster members",
@@ -89,7 +90,7 @@ const PRODUCING: [&str; 5] = [
     "ask /t/fed hello --timeout 0s",
 ];
 /// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter, a message or a state.
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 16] = [
     "setup",
     "check",
     "certs renew",
@@ -98,6 +99,7 @@ const OTHERS: [&str; 15] = [
     "dev start",
     "man",
     "work",
+    "alert",
     "top",
     "dashboard",
     "cluster snapshot inspect",

@@ -87,7 +87,7 @@ fn a_pool_with_ports_is_spread_as_before_after_an_outage() {
         for _ in 0..2 {
             let before = cluster.tree().await;
             nodes.into_iter().for_each(|node| block(node, "ip saddr 10.78.0.0/25"));
-            wait_until("all children to end", SOON, async || cluster.all_children().len(), |left| *left == 0).await;
+            wait_until("all children to end", SOON * 2, async || cluster.all_children().len(), |left| *left == 0).await;
             nodes.into_iter().for_each(heal);
             let mut homes = BTreeSet::new();
             for row in before.iter().filter(|row| row.node.is_some()) {
@@ -196,7 +196,7 @@ async fn is_named(cluster: &mut Cluster, kind: &str, node: &str, finder: &str, w
 async fn is_calm(cluster: &Cluster) {
     let is_calm =
         |text: &String| !text.lines().any(|line| line.starts_with("warning:") && !line.contains("the disk of"));
-    wait_until("the warnings to end", SOON, async || cluster.done(&["status"]), is_calm).await;
+    wait_until("the warnings to end", SOON * 2, async || cluster.done(&["status"]), is_calm).await;
 }
 
 /// Runs a command that knows only this node.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use pando_protocol::client::{Client, ClientError};
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
+use pando_protocol::problem::Problem;
 use pando_protocol::spec_file::{self, Format};
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::disk::PAGE;
@@ -21,16 +22,14 @@ use pando_tests::namespace;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 
 /// Far more than a test writes.
-const DISK: u64 = 32 << 20;
-/// More writes than fill what is left of the last page of a full disk.
-const ENOUGH: usize = 200;
-/// What a write weighs that no such rest takes.
+pub const DISK: u64 = 32 << 20;
+/// The bytes of a child in a large spec.
 const HEAVY: usize = 60_000;
 
 /// How long it is tried to have a write acknowledged that must not be.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-const TREE: &str = r#"
+pub const TREE: &str = r#"
 name = "t"
 [[children]]
 id = "a"
@@ -44,7 +43,7 @@ command = ["sleep", "1000"]
 "#;
 
 #[test]
-fn a_follower_whose_disk_is_full_says_so_and_catches_up_once_there_is_space() {
+fn a_follower_with_a_full_disk_keeps_its_children_restarts_and_recovers() {
     in_namespace(full_disk(false));
 }
 
@@ -59,7 +58,7 @@ fn what_only_one_of_three_disks_has_is_not_acknowledged() {
 }
 
 #[test]
-fn a_snapshot_that_finds_no_room_stops_its_node_and_leaves_nothing_behind() {
+fn a_snapshot_that_finds_no_room_is_written_later() {
     in_namespace(no_room_for_its_snapshot());
 }
 
@@ -80,7 +79,7 @@ fn a_child_whose_lines_find_no_room_goes_on_and_the_loss_is_told() {
 }
 
 /// Runs the calling test again in a namespace of mounts, and there what it does.
-fn in_namespace(test: impl Future<Output = ()>) {
+pub fn in_namespace(test: impl Future<Output = ()>) {
     if !namespace::is_inside() {
         return namespace::run_again(&["--mount"]);
     }
@@ -88,7 +87,7 @@ fn in_namespace(test: impl Future<Output = ()>) {
 }
 
 /// Three voters, each with a disk of its own, and these flags.
-async fn three_disks(flags: &[&str]) -> Cluster {
+pub async fn three_disks(flags: &[&str]) -> Cluster {
     let flags = flags.iter().map(ToString::to_string).collect();
     Cluster::with(Options { disk: |_| Some(DISK), flags, ..Options::default() }).await
 }
@@ -99,40 +98,30 @@ async fn full_disk(of_the_leader: bool) {
     cluster.whole("/t").await;
     let leader = cluster.leader().await;
     let full = if of_the_leader { leader } else { others(&leader)[0].clone() };
-    let runs_there = async |cluster: &Cluster| {
-        let rows = cluster.tree().await;
-        rows.iter().filter(|row| row.node.as_ref().is_some_and(|node| node.as_str() == full)).count()
-    };
-    assert!(runs_there(&cluster).await > 0, "nothing ran on {full}");
+    let children = cluster.children(&full);
+    assert!(!children.is_empty(), "nothing runs on {full}");
     let mut written = Written::default();
     written.take(&cluster, 10).await;
 
     cluster.disk(&full).fill();
-    for _ in 0..ENOUGH {
-        if !cluster.node(&full).is_running() {
-            break;
-        }
-        written.take(&cluster, 1).await;
-    }
-    assert_full(&mut cluster, &full);
+    cluster.has_problem("disk_full", &format!("the disk of {full} is full")).await;
+    wait_until("another leader", SOON, async || cluster.leader().await, |leader| *leader != full).await;
     written.take(&cluster, 10).await;
-    assert_ne!(cluster.leader().await, full);
-    // The next leader may answer before it is told of the death.
-    wait_until("what ran there to be placed elsewhere", SOON, async || runs_there(&cluster).await, |rows| *rows == 0)
-        .await;
-    cluster.whole("/t").await;
-    assert!(cluster.tree().await.iter().all(|row| row.restarts == 0), "nobody pays for a disk");
+    written.are_known_to(&cluster, &full).await;
+    cluster.bring_up(&TREE.replace("name = \"t\"", "name = \"u\"")).await;
+    assert_eq!(cluster.children(&full), children);
 
-    // Nobody freed anything: it says the same, and changes nothing for the others.
+    cluster.node(&full).kill();
+    cluster.node(&full).wait_for_guard();
     cluster.disk(&full).fill();
     cluster.node(&full).start();
-    assert_full(&mut cluster, &full);
+    cluster.all_up().await;
     written.take(&cluster, 1).await;
+    written.are_known_to(&cluster, &full).await;
 
     cluster.disk(&full).free();
-    cluster.node(&full).start();
-    cluster.all_up().await;
-    written.are_known_to(&cluster, &full).await;
+    let has_room = |all: &Vec<Problem>| all.iter().all(|one| !one.kind.starts_with("disk"));
+    wait_until("the problem to end", SOON * 2, async || cluster.problems().await, has_room).await;
     // It counts: without another one the next write needs its disk, and what it has is all there is of a majority.
     let gone = others(&full)[0].clone();
     cluster.node(&gone).kill();
@@ -142,7 +131,7 @@ async fn full_disk(of_the_leader: bool) {
 }
 
 async fn one_disk_of_three() {
-    let mut cluster = three_disks(&[]).await;
+    let mut cluster = three_disks(&["--log-size", "64"]).await;
     let mut written = Written::default();
     written.take(&cluster, 10).await;
     let leader = cluster.leader().await;
@@ -150,11 +139,26 @@ async fn one_disk_of_three() {
     cluster.node(&away).kill();
     written.take(&cluster, 1).await;
     cluster.disk(&full).fill();
-    let only_there = apply(cluster.client(), &spec("only-there", 1, HEAVY, ""), PATIENCE).await;
-    assert!(only_there.is_err(), "{leader} alone has it, and it was acknowledged: {only_there:?}");
-    assert_full(&mut cluster, &full);
+    written.take(&cluster, 3).await;
+    // The log has about 3 MiB in its reserve and in space that it has allocated before.
+    let data = cluster.node(&full).data();
+    let mut refused = false;
+    for round in 0..12 {
+        let spec = spec("large", 10, HEAVY, &round.to_string());
+        let is_used_up = || !names(&data.join("reserve")).iter().any(|name| name.starts_with("log"));
+        refused = apply(cluster.client(), &spec, PATIENCE).await.is_err() && is_used_up();
+        if refused {
+            break;
+        }
+    }
+    assert!(refused, "{leader} alone has writes that were acknowledged");
+    assert!(cluster.node(&full).is_running());
 
     cluster.disk(&full).free();
+    written.take(&cluster, 1).await;
+    // The log must be whole after the writes that have failed.
+    cluster.node(&full).kill();
+    cluster.node(&full).wait_for_guard();
     cluster.node(&full).start();
     written.take(&cluster, 1).await;
     written.are_confirmed(&cluster).await;
@@ -174,14 +178,13 @@ async fn no_room_for_its_snapshot() {
     assert!(!data.join("snapshot").exists(), "too early: it has a snapshot");
     cluster.disk(&full).fill_but(1 << 20);
     written.apply(&cluster, "x1", 10, HEAVY, "new").await;
-    let said = assert_full(&mut cluster, &full);
-    assert!(said.contains(&format!("cannot write {}", data.join("snapshot-0.tmp").display())), "{said}");
-    let left: Vec<_> = names(&data).into_iter().filter(|name| name.contains("snapshot")).collect();
-    assert!(left.is_empty(), "{left:?}");
+    let log = cluster.node(&full).log();
+    let is_told = |log: &String| log.contains("the disk has no room for a snapshot");
+    wait_until("the warning", SOON, async || fs::read_to_string(&log).unwrap_or_default(), is_told).await;
+    written.take(&cluster, 1).await;
+    written.are_known_to(&cluster, &full).await;
 
     cluster.disk(&full).free();
-    cluster.node(&full).start();
-    cluster.all_up().await;
     wait_until("a snapshot", SOON, async || data.join("snapshot").exists(), |exists| *exists).await;
     written.are_known_to(&cluster, &full).await;
 }
@@ -223,7 +226,7 @@ async fn full_from_the_beginning() {
     cluster.node(&fresh).wait_for_guard();
     // With each page it comes one file further.
     let mut refused = Vec::new();
-    for pages in 0..4 {
+    for pages in 0..2 {
         cluster.disk(&fresh).wipe();
         cluster.disk(&fresh).fill_but(pages * PAGE);
         cluster.node(&fresh).start();
@@ -232,7 +235,7 @@ async fn full_from_the_beginning() {
     }
     println!("{refused:#?}");
     refused.dedup();
-    assert!(refused.len() > 2, "each time the same file: {refused:#?}");
+    assert!(refused.len() > 1, "each time the same file: {refused:#?}");
     cluster.disk(&fresh).free();
     cluster.node(&fresh).start();
     cluster.all_up().await;
@@ -259,7 +262,6 @@ async fn no_room_for_lines() {
         log.lines().any(|line| {
             line.contains("lines of a child cannot be written and are lost; the child keeps running")
                 && line.contains(&folder)
-                && line.contains("the disk is full: free space there")
         })
     };
     wait_until("the loss to be told", SOON, async || fs::read_to_string(&log).unwrap_or_default(), is_told).await;

@@ -40,7 +40,7 @@ mailbox = {}
 "#;
 
 /// Metrics of a voter beside those of mailboxes: their types, and their units where they have one.
-const FAMILIES: [(&str, &str, &str); 32] = [
+const FAMILIES: [(&str, &str, &str); 34] = [
     ("pando_restarts", "counter", ""),
     ("pando_endings", "counter", ""),
     ("pando_exits", "counter", ""),
@@ -73,6 +73,8 @@ const FAMILIES: [(&str, &str, &str); 32] = [
     ("pando_log_bytes", "gauge", "bytes"),
     ("pando_last_snapshot_bytes", "gauge", "bytes"),
     ("pando_disk_free_bytes", "gauge", "bytes"),
+    ("pando_disk_free_inodes", "gauge", ""),
+    ("pando_disk_inodes", "gauge", ""),
 ];
 
 async fn until(cluster: &Cluster, node: &str, path: &str, status: u16, body: &str) -> Answer {
@@ -130,8 +132,10 @@ fn are_those_of_the_manual(metrics: &Answer) {
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
     // A node has these only while it runs such a child, or while there is a job or a service.
-    let is_occasional =
-        |name: &str| ["pando_child_", "pando_job_", "pando_service_"].iter().any(|of| name.starts_with(of));
+    let is_occasional = |name: &str| {
+        name == "pando_problem"
+            || ["pando_child_", "pando_job_", "pando_service_"].iter().any(|of| name.starts_with(of))
+    };
     let missing = listed.difference(&told).filter(|name| !is_occasional(name));
     assert_eq!(missing.chain(told.difference(&listed)).copied().collect::<Vec<_>>(), [""; 0]);
 }

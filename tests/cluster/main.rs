@@ -2,10 +2,12 @@
 //!
 //! These tests are one program because they mostly wait, and Cargo runs one program after another.
 
+mod alerts;
 mod cases;
 mod causes;
 mod clocks;
 mod disasters;
+mod disk_space;
 mod disks;
 mod drains;
 mod endpoints;
@@ -24,6 +26,7 @@ mod nodes;
 mod outages;
 mod partition;
 mod poison;
+mod problems;
 mod processes;
 mod quorum;
 mod relay;

@@ -101,3 +101,16 @@ fn incarnations_grow_after_a_restore_and_a_twin_stops() {
         assert_in_order(&trace, &["all is well", "DISASTER"]);
     }
 }
+
+#[test]
+fn a_leader_with_a_full_disk_hands_over_and_no_node_loses_its_lease() {
+    let trace = simulate("--seeds 3 --seconds 1 --faults 0+1:transfer:n1 300+7000:full-disk:n1");
+    assert_in_order(&trace, &["because its disk is full", "all faults have ended", "all is well"]);
+    assert!(!trace.contains("silent beyond its lease"), "{trace}");
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_if_all_machines_lose_power_while_their_disks_are_full() {
+    let trace = simulate("--seeds 3 --seconds 1 --faults 300+4000:full-disk:all 1500+300:power:all");
+    assert_in_order(&trace, &["all faults have ended", "all is well"]);
+}

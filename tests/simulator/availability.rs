@@ -96,7 +96,7 @@ impl Availability {
                 let reached = voters.iter().filter(|other| reaches(voter, **other) && counts(**other)).count();
                 machines[voter].is_active() && counts(voter) && reached * 2 > *votes
             };
-            let can_win = |voter: usize| has_majority(voter, &|other| !shared.disks[other].is_frozen);
+            let can_win = |voter: usize| has_majority(voter, &|other| shared.disks[other].takes_writes());
             let can_write = voters.iter().copied().any(can_win);
             let leads = machines[self.leader].control().is_some_and(|control| control.leadership.borrow().leads);
             // Without a majority that can write, only a leader that is already elected renews leases.
@@ -111,7 +111,7 @@ impl Availability {
                         .as_ref()
                         .is_some_and(|one| one.name == *machines[self.leader].name())
                 };
-                !shared.disks[voter].is_frozen || machines[voter].control().is_some_and(knows)
+                shared.disks[voter].takes_writes() || machines[voter].control().is_some_and(knows)
             };
             let is_leader_well = has_majority(self.leader, &follows) && (can_write || leads && !may_elect);
             let is_served = |index: usize| {

@@ -1,5 +1,5 @@
 //! Replaces the C library's sources of randomness and its wall clock, so that one seed decides a whole run. It also
-//! reports each sync to `durable`.
+//! reports each sync to `durable`, and lets writes fail on a full disk.
 //!
 //! Hash maps, tokio, TLS and election timeouts all draw from `getrandom` in the end. `ring` reaches it through `syscall`.
 //! Only the thread that called [`seed`] gets played values.
@@ -7,7 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_int, c_long, c_uint, c_void};
-use std::sync::atomic::{AtomicPtr, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 
 use crate::random::Random;
 
@@ -97,4 +97,52 @@ extern "C" fn fsync(descriptor: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(descriptor: c_int) -> c_int {
     fsync(descriptor)
+}
+
+/// Whether the machine whose code runs has a full disk. The thread that flushes its Raft log reads this too.
+static IS_DISK_FULL: AtomicBool = AtomicBool::new(false);
+
+/// Lets the writes of the Raft log, of snapshots and of the record of sessions fail from now on, or no longer.
+pub fn set_disk_full(is_full: bool) {
+    IS_DISK_FULL.store(is_full, Ordering::SeqCst);
+}
+
+fn lacks_room(descriptor: c_int, endings: &[&str]) -> bool {
+    let has_ending = |path: std::path::PathBuf| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending));
+    IS_DISK_FULL.load(Ordering::SeqCst)
+        && std::fs::read_link(format!("/proc/self/fd/{descriptor}")).is_ok_and(has_ending)
+}
+
+/// Writes half of the bytes, and then fails like a full disk.
+unsafe fn tear(descriptor: c_int, bytes: *const c_void, length: usize) -> isize {
+    // SAFETY: The caller passes `length` readable bytes, and each thread has an `errno`.
+    unsafe {
+        syscall(libc::SYS_write, descriptor.into(), bytes as c_long, length as c_long / 2, 0, 0, 0);
+        libc::__errno_location().write(libc::ENOSPC);
+    }
+    -1
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(descriptor: c_int, bytes: *const c_void, length: usize) -> isize {
+    let fails = lacks_room(descriptor, &["/sessions.new", ".tmp"]);
+    // SAFETY: The caller's promises are those of the system call.
+    unsafe {
+        if fails {
+            return tear(descriptor, bytes, length);
+        }
+        syscall(libc::SYS_write, descriptor.into(), bytes as c_long, length as c_long, 0, 0, 0) as isize
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn writev(descriptor: c_int, parts: *const libc::iovec, count: c_int) -> isize {
+    let fails = count > 0 && lacks_room(descriptor, &[".wal"]);
+    // SAFETY: The caller's promises are those of the system call.
+    unsafe {
+        if fails {
+            return tear(descriptor, (*parts).iov_base, (*parts).iov_len);
+        }
+        syscall(libc::SYS_writev, descriptor.into(), parts as c_long, count.into(), 0, 0, 0) as isize
+    }
 }

@@ -104,7 +104,7 @@ impl Machine {
             name: name.parse().expect("a name"),
             hardware: setup.machines[index],
             condition: Condition::default(),
-            config: Config { rules, log_bytes: setup.log_bytes, joins: index >= setup.voters, ..config },
+            config: Config { rules, log_bytes: Some(setup.log_bytes), joins: index >= setup.voters, ..config },
             boots: 0,
             clock: 0,
             node: None,
@@ -230,7 +230,10 @@ impl Machine {
         }
         self.link.clock.store(clock, Ordering::Relaxed);
         self.run_guard(passed, books);
+        let is_disk_full = shared().disks[self.index].is_full;
+        c_library::set_disk_full(is_disk_full);
         self.run_node(passed);
+        c_library::set_disk_full(false);
     }
 
     fn start_node(&mut self) {

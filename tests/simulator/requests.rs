@@ -82,7 +82,7 @@ pub fn commits_quickly(machines: &[Machine], availability: &Availability) -> boo
     let is_quick = |index: &usize| {
         let disk = shared().disks[*index];
         let is_connected = shared().network.connects(*index, leader);
-        let has_good_disk = !disk.is_frozen && disk.sync_ms <= SLOWEST_HEALTHY_SYNC_MS;
+        let has_good_disk = disk.takes_writes() && disk.sync_ms <= SLOWEST_HEALTHY_SYNC_MS;
         machines[*index].votes()
             && machines[*index].is_active()
             && is_connected

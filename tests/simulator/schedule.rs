@@ -147,9 +147,11 @@ pub enum FaultKind {
     Flap,
     /// The node process gets a processor only once in `value` milliseconds.
     Starve,
+    /// Each write stops halfway, for lack of room.
+    FullDisk,
 }
 
-const KINDS: [(FaultKind, &str); 25] = [
+const KINDS: [(FaultKind, &str); 26] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -175,6 +177,7 @@ const KINDS: [(FaultKind, &str); 25] = [
     (FaultKind::Move, "move"),
     (FaultKind::Flap, "flap"),
     (FaultKind::Starve, "starve"),
+    (FaultKind::FullDisk, "full-disk"),
 ];
 
 /// The machines that a fault hits.
@@ -205,7 +208,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
     let scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
     // Each seed uses only some kinds, so that rare combinations come up often.
     let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
-    let mut kinds: Vec<FaultKind> = known.filter(|_| random.percent(30)).collect();
+    let mut kinds: Vec<FaultKind> = known.filter(|kind| *kind != FullDisk && random.percent(30)).collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
     let mut faults: Vec<Fault> = Vec::new();
@@ -223,7 +226,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let (shortest, longest) = random.pick(&[(1, 300), (300, 1_700), (1_700, 3_000), (3_000, 6_000)]);
         let lasts = if is_lasting { end } else { (random.within(shortest..longest) * scale).min(end - at) };
         let lasts = if setup.is_varied && random.percent(30) { end - at } else { lasts };
-        let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze);
+        let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze | FullDisk);
         let target = match random.within(0..10) {
             _ if may_hit_all && is_lasting => Target::All,
             0 if may_hit_all => Target::All,
@@ -244,6 +247,13 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let at = random.within(0..end * 3 / 4);
         let value = kind.draw_value(&mut random, machines);
         faults.push(Fault { at, lasts: FOREVER, kind, target, value });
+    }
+    // A full disk comes on top of the other faults, because it matters most during their elections and restarts.
+    if setup.is_varied && only.is_empty() && random.percent(25) {
+        let machine = Target::Machine(random.within(0..machines) as usize);
+        let target = random.pick(&[Target::Leader, Target::Leader, machine, machine, Target::All]);
+        let at = random.within(0..end * 3 / 4);
+        faults.push(Fault { at, lasts: random.within(1..end - at), kind: FullDisk, target, value: 0 });
     }
     faults.sort_by_key(|fault| fault.at);
     faults

@@ -23,7 +23,7 @@ use crate::surroundings::{now, scaled, shared, violate};
 const READY_MS: u64 = 8_000;
 /// A node counts as lost lately for this long. The cluster avoids it for a minute after its return.
 const LATELY_MS: u64 = 50_000;
-/// The cluster must notice a frozen disk within this time.
+/// The cluster must notice a frozen or full disk within this time.
 const FROZEN_MS: u64 = 6_000;
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub struct Starts {
     losses: BTreeMap<usize, (u64, Option<u64>)>,
     excused: BTreeSet<usize>,
     cron_run: Option<Incarnation>,
-    /// Since when each machine has had a frozen disk without being avoided, although it could tell the leader.
+    /// Since when each machine has had a frozen or full disk without being avoided, although it could tell the leader.
     frozen: BTreeMap<usize, u64>,
     /// Whether a wall clock has been ahead. A cron job may then wait until its last time has really passed.
     has_clock_jumped: bool,
@@ -101,11 +101,12 @@ impl Starts {
 
     fn check_frozen_disks(&mut self, served: &[usize], nodes: &[Option<&Node>], cluster: &Cluster) {
         let takes_work = |node: &Node| node.current.is_some() && !node.is_avoided(cluster.head.now);
-        let frozen = served.iter().filter(|index| shared().disks[**index].is_frozen && !self.excused.contains(index));
+        let frozen =
+            served.iter().filter(|index| !shared().disks[**index].takes_writes() && !self.excused.contains(index));
         let unnoticed = frozen.filter(|index| nodes[**index].is_some_and(takes_work));
         self.frozen = unnoticed.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
         if let Some((index, _)) = self.frozen.iter().find(|(_, since)| **since + scaled(FROZEN_MS) < now()) {
-            violate("healthy nodes come first", format!("n{} is not avoided, although its disk hangs", index + 1));
+            violate("healthy nodes come first", format!("n{} is not avoided, although it cannot write", index + 1));
         }
     }
 

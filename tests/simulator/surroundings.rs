@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_node_host::disk::DiskSpace;
 use pando_node_host::simulated::{Connections, SimulatedStream, Simulator, Work};
 use quinn::AsyncUdpSocket;
 
@@ -35,6 +36,14 @@ pub struct Shared {
 pub struct PlayedDisk {
     pub sync_ms: u64,
     pub is_frozen: bool,
+    /// Whether the disk is full, and the node has no reserve left.
+    pub is_full: bool,
+}
+
+impl PlayedDisk {
+    pub fn takes_writes(self) -> bool {
+        !self.is_frozen && !self.is_full
+    }
 }
 
 /// A process has one run, so one value serves all machines.
@@ -103,6 +112,12 @@ impl Simulator for Played {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         })
+    }
+
+    fn disk_space(&self) -> DiskSpace {
+        let shared = shared();
+        let size = 1 << 40;
+        DiskSpace { size, free: if shared.disks[shared.current].is_full { 0 } else { size }, ..DiskSpace::default() }
     }
 
     fn udp_socket(&self) -> Arc<dyn AsyncUdpSocket> {

@@ -213,7 +213,8 @@ impl World {
         self.availability.note_change();
         self.requests.note_change();
         let (mut shared, nodes) = (shared(), self.machines.len());
-        let healthy = |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false };
+        let healthy =
+            |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false, is_full: false };
         shared.disks = self.machines.iter().map(healthy).collect();
         shared.network.ports = vec![NetworkPort::default(); nodes + 1];
         shared.network.cuts.clear();
@@ -240,6 +241,7 @@ impl World {
                 FaultKind::Thin => shared.network.ports[index].megabits = Some(value),
                 FaultKind::SlowDisk => shared.disks[index].sync_ms = value,
                 FaultKind::Freeze => shared.disks[index].is_frozen = true,
+                FaultKind::FullDisk => shared.disks[index].is_full = true,
                 FaultKind::ClockJump => condition.wall_ahead_ms = value * 1_000,
                 FaultKind::KillGuard
                 | FaultKind::Large

@@ -117,6 +117,8 @@ fn web() -> ChildSpec {
         files: Box::default(),
         max_node_losses: None,
         redirect_stderr: false,
+        log_size: None,
+        reads_problems: false,
         on_every_node: false,
         variable_files: Box::default(),
         packages: Box::default(),

@@ -58,6 +58,24 @@ impl SmallDisk {
         file.set_len(kept).expect("a shorter filler");
     }
 
+    /// Limits the number of its files and folders.
+    ///
+    /// # Panics
+    /// It has more already.
+    pub fn limit_inodes(&self, inodes: u64) {
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("remount,nr_inodes={inodes}"), "tmpfs"]).arg(&self.folder);
+        assert!(mount.status().expect("mount, from util-linux").success());
+    }
+
+    /// The free bytes.
+    ///
+    /// # Panics
+    /// It is not mounted.
+    pub fn free_bytes(&self) -> u64 {
+        rustix::fs::statvfs(&self.folder).expect("the disk").f_bavail * PAGE
+    }
+
     /// Takes all that is free.
     pub fn fill(&self) {
         self.fill_but(0);

@@ -11,7 +11,7 @@ use pando_simulation::rules::load::Load;
 use pando_simulation::rules::specs::{path, permanent, process, tree};
 use pando_simulation::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::state::events::{AUTHORED_KEPT, EVENTS_KEPT};
+use pando_supervision::state::events::{EVENTS_KEPT, OLDER_KEPT};
 use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply, report};
 
 const DAY: u64 = 86_400_000;
@@ -100,7 +100,7 @@ fn at(wall: u64) -> Stamp {
 
 #[test]
 fn events_with_an_author_outlive_the_others_from_version_7_on() {
-    for (rules, requests, kept) in [(6, 3, 0), (RULES, 3, 3), (RULES, AUTHORED_KEPT as u64 + 6, AUTHORED_KEPT)] {
+    for (rules, requests, kept) in [(6, 3, 0), (7, 3, 3), (7, OLDER_KEPT as u64 + 6, OLDER_KEPT)] {
         let mut cluster = Cluster::default();
         apply(&mut cluster, at(0), Command::RaiseRules(rules));
         for sequence in 1..=requests {
@@ -145,9 +145,10 @@ fn tasks_do_not_push_other_requests_out_of_the_events() {
         ask(Change::Delete("once".parse().unwrap()));
     }
     let events = &load.cluster.events;
-    let kinds: Vec<_> = events.values().take(3).map(|event| event.kind).collect();
+    let older = || events.values().take(events.values().count() - EVENTS_KEPT).filter(|event| event.by.is_some());
+    let kinds: Vec<_> = older().take(3).map(|event| event.kind).collect();
     assert_eq!(kinds, [EventKind::TokenCreated, EventKind::TreeApplied, EventKind::TreeDeleted]);
-    assert_eq!(events.values().count(), EVENTS_KEPT + AUTHORED_KEPT + 3);
+    assert_eq!(older().count(), OLDER_KEPT + 3);
     assert!(from_parts(parts(&load.cluster)).unwrap() == load.cluster);
 }
 

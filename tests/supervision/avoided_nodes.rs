@@ -30,7 +30,7 @@ fn flap(world: &mut World, name: &str) {
 }
 
 fn report_disk(world: &mut World, name: &str) {
-    world.command(Command::Penalize { node: name.parse().unwrap(), why: "its disk is slow".into() });
+    world.command(Command::Penalize { node: name.parse().unwrap(), why: "its disk is slow".into(), filler: None });
 }
 
 /// The node of a child that has not started gives it back. Returns that node.
@@ -206,4 +206,18 @@ fn colocated_siblings_keep_running_if_no_healthy_node_can_take_them() {
     world.settle();
     assert_eq!(world.node_of(A).unwrap(), "n1");
     assert_eq!(world.run("/t/b").unwrap().incarnation, sibling);
+}
+
+#[test]
+fn only_the_child_that_has_filled_a_disk_stays_there_until_the_node_is_lost() {
+    let mut world = World::new(&["n1"]);
+    world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
+    world.join("n2", 100, &[]);
+    world.command(Command::Penalize { node: "n1".parse().unwrap(), why: "full".into(), filler: Some(path(A)) });
+    world.crash_times(A, 1);
+    world.restart("/t");
+    assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n1", "n2"]);
+    world.lose("n1");
+    world.advance_to_run(A);
+    assert_eq!(world.node_of(A).unwrap(), "n2");
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_protocol::codec::{self, SECTION_LIMIT};
-use pando_supervision::state::events::{EVENTS_KEPT, EventLog};
+use pando_simulation::rules::specs::{permanent, tree};
+use pando_simulation::rules::world::World;
+use pando_supervision::state::events::{EVENTS_KEPT, EventLog, OLDER_KEPT};
 use pando_supervision::{Event, EventKind};
 
 fn event(number: u64) -> Arc<Event> {
-    let (at, kind, stored_text) = (Duration::ZERO, EventKind::NodeUp, number.to_string());
+    let (at, kind, stored_text) = (Duration::ZERO, EventKind::ChildExited, number.to_string());
     Arc::new(Event {
         number,
         at,
@@ -21,6 +23,7 @@ fn event(number: u64) -> Arc<Event> {
         stored_text,
         by: None,
         is_routine: false,
+        is_crash: false,
         facts: None,
     })
 }
@@ -60,4 +63,27 @@ fn the_log_is_encoded_like_a_map_of_the_kept_events() {
     let bytes = codec::encode::<SECTION_LIMIT>(&map).unwrap();
     assert!(codec::encode::<SECTION_LIMIT>(&log).unwrap() == bytes);
     assert!(codec::decode::<EventLog, SECTION_LIMIT>(&bytes).unwrap() == log);
+}
+
+#[test]
+fn neither_routine_events_nor_a_crash_loop_push_out_a_failure_or_a_lost_node() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.apply(&tree("t", |_| {}, vec![permanent("a")]));
+    world.crash("/t/a", 7);
+    world.lose("n2");
+    let mut log = world.sim.cluster.events.clone();
+    let count = |log: &EventLog, kind| log.values().filter(|event| event.kind == kind).count();
+    log.push(Arc::new(Event { kind: EventKind::JobFailed, ..(*event(log.values().count() as u64 + 1)).clone() }));
+    let flood = |log: &mut EventLog, is_crash| {
+        for _ in 0..EVENTS_KEPT * 2 {
+            let number = log.values().next_back().unwrap().number + 1;
+            log.push(Arc::new(Event { is_crash, ..(*event(number)).clone() }));
+        }
+    };
+    flood(&mut log, false);
+    assert!(log.values().any(|event| event.kind == EventKind::ChildExited && event.path.is_some()));
+    flood(&mut log, true);
+    assert_eq!([EventKind::NodeLost, EventKind::JobFailed].map(|kind| count(&log, kind)), [1, 1]);
+    assert_eq!(count(&log, EventKind::ChildExited), EVENTS_KEPT + OLDER_KEPT);
+    assert!(log == log.values().cloned().collect(), "a snapshot keeps other events");
 }

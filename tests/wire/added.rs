@@ -109,8 +109,15 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    let outages =
-        [of_outages(golden), of_jobs(golden), of_keys(), of_deploys(golden), of_suspect_nodes(golden)].concat();
+    let outages = [
+        of_outages(golden),
+        of_jobs(golden),
+        of_keys(),
+        of_deploys(golden),
+        of_suspect_nodes(golden),
+        of_disks_and_problems(golden),
+    ]
+    .concat();
     golden.bytes(
         "added",
         &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
@@ -237,7 +244,10 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let path = || "/t/a".parse::<Path>().unwrap();
     let why = || String::from("text");
     let floor = NumberFloor { incarnation: 300, message: 2 };
-    golden.values("SuspectCommands", &[Command::Penalize { node: node(), why: why() }, Command::SkipNumbers(floor)]);
+    golden.values(
+        "SuspectCommands",
+        &[Command::Penalize { node: node(), why: why(), filler: None }, Command::SkipNumbers(floor)],
+    );
     golden.values("NoteLease", &[Command::NoteLease(at)]);
     golden.values("GivenBack", &[Observation::GivenBack { path: path(), incarnation: Incarnation(300), why: why() }]);
     let lacks = LeaderWord::Lacks { session: SessionId(3), refused: 300, expected: 2 };
@@ -247,10 +257,48 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let setbacks = Refusal { count: 2, at, why: why(), failing_for: Duration::ZERO };
     let verdict = PendingVerdict { at, node: node(), messages: vec![(path(), 300)] };
     vec![
-        line(450, |of: Node| of.penalty, Some(Box::new(NodePenalty { setbacks, losses: 3, awaits_return: true }))),
+        line(
+            450,
+            |of: Node| of.penalty,
+            Some(Box::new(NodePenalty { setbacks, losses: 3, awaits_return: true, filler: None })),
+        ),
         line(451, |of: LossWatch| of.verdict, Some(verdict)),
         line(452, |of: Head| of.was_restored, true),
         line(453, |of: LossWatch| of.lease, at),
+    ]
+}
+
+fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::disk::{DiskUsage, FolderUsage, NamedContent};
+    use pando_protocol::message::{Call, Found, Query, Reply};
+    use pando_protocol::problem::{Problem, Severity};
+    use pando_protocol::view::Kind;
+    use pando_supervision::cluster::NodePenalty;
+
+    let at = Duration::from_millis(1_500);
+    let path = || "/t/a".parse::<Path>().unwrap();
+    let mut usage = DiskUsage::default();
+    [usage.size, usage.free, usage.inodes, usage.free_inodes] = [1, 2, 3, 4];
+    [usage.state, usage.logs, usage.files, usage.work] = [5, 6, 7, 8];
+    usage.folders.push(FolderUsage::new(path(), 300, 2, true));
+    golden.values(
+        "Disk",
+        &[(Call::Disk { node: "n1".parse().unwrap(), remove: vec![path()] }, Reply::Disk(usage.into()))],
+    );
+    let problem = |severity| Problem::new("kind", path(), severity, "title".into()).because("cause").advising("action");
+    let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
+    golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
+    golden.values("Kinds", &[(Query::Kinds(vec![path()]), Found::Kinds(vec![Some(Kind::Process), None]))]);
+    golden.values("NamedContent", &[(Query::NamedContent, Found::NamedContent(NamedContent::default()))]);
+    vec![
+        line(470, |of: pando_protocol::trouble::Trouble| of.path, Some(path())),
+        line(471, |of: NodePenalty| of.filler, Some(path())),
+        line(472, |of: NodePenalty| of.filler, Some(path())),
+        line(473, |of: ProcessSpec| of.log_size, Some(1 << 20)),
+        line(474, |of: ProcessSpec| of.reads_problems, true),
+        line(475, |of: pando_protocol::logs::LogReadOptions| of.until, Some(at)),
+        line(476, |of: pando_protocol::logs::LogReadOptions| of.hides_tasks, true),
+        line(477, |of: pando_supervision::Event| of.is_crash, true),
     ]
 }
 

@@ -1,7 +1,9 @@
 //! `pando events`: prints the events of the cluster, one per line.
 
 use std::cell::Cell;
+use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::json::EventJson;
 use pando_protocol::message::{Call, Item};
@@ -23,6 +25,12 @@ pub struct EventsCommand {
     /// Only events after the one with this number
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = event_number)]
     after: u64,
+    /// Only events since this time: an age such as 10m, or a time in UTC such as 14:30 or 2026-12-24T14:30:00Z
+    #[arg(long, value_name = "TIME", value_parser = timestamp::since)]
+    since: Option<Duration>,
+    /// Only events up to this time
+    #[arg(long, value_name = "TIME", value_parser = timestamp::since, conflicts_with = "follow")]
+    until: Option<Duration>,
     /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -31,7 +39,9 @@ pub struct EventsCommand {
 impl EventsCommand {
     /// Shows them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { follow, after, output } = self;
+        let Self { follow, after, since, until, output } = self;
+        timestamp::check_span(since, until, follow).map_err(|why| Failure::usage(anyhow!(why)))?;
+        let span = since.unwrap_or_default()..=until.unwrap_or(Duration::MAX);
         let colour = output::wants_colour();
         let last = Cell::new(after);
         with(target, async |connection| {
@@ -40,6 +50,7 @@ impl EventsCommand {
                 let Item::Event(row) = item else { return Ok(String::new()) };
                 last.set(row.number);
                 match output {
+                    _ if !span.contains(&Duration::from_millis(row.at)) => Ok(String::new()),
                     OutputFormat::Table => Ok(line(&row, colour)),
                     OutputFormat::Json => output::json_line(&EventJson::from(row)),
                 }

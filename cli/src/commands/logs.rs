@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::LogJson;
@@ -36,6 +37,9 @@ pub struct LogsCommand {
     /// Show only lines since this time: an age such as 10m, or a time in UTC such as 14:30 or 2026-12-24T14:30:00Z
     #[arg(long, value_name = "TIME", value_parser = timestamp::since)]
     since: Option<Duration>,
+    /// Show only lines up to this time, at which --tail then ends
+    #[arg(long, value_name = "TIME", value_parser = timestamp::since, conflicts_with = "follow")]
+    until: Option<Duration>,
     /// Show the time of each line, also in a pipe or a file
     #[arg(long, short, alias = "timestamps", overrides_with = "no_times")]
     times: bool,
@@ -50,8 +54,11 @@ pub struct LogsCommand {
 impl LogsCommand {
     /// Prints the lines.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, follow, tail, since, times, no_times, output } = self;
-        let progress = RefCell::new(progress(path.clone(), tail, follow, since));
+        let Self { path, follow, tail, since, until, times, no_times, output } = self;
+        timestamp::check_span(since, until, follow).map_err(|why| Failure::usage(anyhow!(why)))?;
+        let mut request = LogRequest::below(path.clone(), tail, follow, since);
+        request.options.until = until;
+        let progress = RefCell::new(LogProgress::new(request, Duration::from_millis(human::now())));
         let layout = LogLayout {
             times: (no_times || times || io::stdout().is_terminal()).then_some(!no_times),
             colour: output::wants_colour(),

@@ -1,5 +1,6 @@
 //! The subcommands. Each has one file with its flags and its implementation.
 
+pub mod alert;
 pub mod apply;
 pub mod ask;
 pub mod certs;

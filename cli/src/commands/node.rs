@@ -14,6 +14,7 @@ use crate::exit::Failure;
 use crate::human;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
 
+mod disk;
 mod drain;
 mod limits;
 mod remove;
@@ -39,6 +40,7 @@ enum NodeSubcommand {
         #[command(flatten)]
         reading: Reading,
     },
+    Disk(disk::DiskCommand),
     Drain(drain::Drain),
     Undrain(undrain::Undrain),
     Upgrade(upgrade::UpgradeCommand),
@@ -51,6 +53,7 @@ impl NodeCommand {
         match self.subcommand {
             NodeSubcommand::Ls { reading } => list(target, reading).await,
             NodeSubcommand::Limits { reading } => list_limits(target, reading).await,
+            NodeSubcommand::Disk(disk) => disk.run(target).await,
             NodeSubcommand::Drain(drain) => drain.run(target).await,
             NodeSubcommand::Undrain(undrain) => undrain.run(target).await,
             NodeSubcommand::Upgrade(upgrade) => upgrade.run(target).await,

@@ -2,45 +2,100 @@
 
 use clap::Args;
 use pando_protocol::json::{ClusterJson, StatusJson, weakest};
+use pando_protocol::message::{Freshness, ViewAge};
+use pando_protocol::problem::{Problem, Severity};
 use pando_protocol::safe_text::one_line;
-use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{NodeState, TreeRow};
 
 use crate::commands::tree::{state_name, verdict_name};
-use crate::connection::{Reading, with};
+use crate::connection::{Connection, Reading, is_too_old, with};
 use crate::context::Target;
-use crate::exit::Failure;
+use crate::exit::{Code, Failure};
 use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::{commands, human};
 
-/// Shows the cluster at a glance: the leader, the nodes, the trees with their verdicts
+/// Further problems are only counted, so that the status stays short.
+const PROBLEMS_SHOWN: usize = 20;
+
+/// Shows the cluster at a glance: the leader, the problems, the trees and the nodes
 #[derive(Debug, Args)]
 pub struct StatusCommand {
     #[command(flatten)]
     reading: Reading,
+    /// Exit with 1 if there is a problem, and with 3 if the cluster does not answer
+    #[arg(long, conflicts_with = "stale")]
+    check: bool,
 }
 
 impl StatusCommand {
     /// Shows it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let freshness = self.reading.freshness();
-        let glance = with(target, async |connection| {
-            connection.connect().await?;
-            let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
-            // The node may notice only during these reads that it has no leader, so the troubles come last.
-            let troubles = connection.troubles().await?;
-            let view = weakest([cluster.view, nodes.view, trees.view]);
-            let troubles = troubles.into_iter().chain(connection.own_trouble(&view.answered_by)).collect();
-            let cluster = ClusterJson::from(cluster.value).with_troubles(troubles);
-            Ok(StatusJson { cluster, nodes: nodes.value, trees: trees.value, view })
-        })
-        .await?;
-        match self.reading.output {
-            OutputFormat::Table => output::emit(&render(&glance, output::wants_colour()))?,
-            OutputFormat::Json => output::emit_json(&glance)?,
+        let read = with(target, async |connection| read(connection, self.reading.freshness()).await).await;
+        let (glance, listed) = read.map_err(|failure| if self.check { without_answer(failure) } else { failure })?;
+        let printed = match self.reading.output {
+            OutputFormat::Table => output::emit(&render(&glance, output::wants_colour())),
+            OutputFormat::Json => output::emit_json(&glance),
+        };
+        if !self.check {
+            printed?;
+            _ = listed.err().filter(|failure| !is_too_old(failure)).map(Failure::report);
+            return self.reading.judge(&glance.view);
         }
-        self.reading.judge(&glance.view)
+        // A closed pipe counts as success, so the verdict comes first.
+        self.reading.judge(&glance.view)?;
+        self.reading.judge(&listed.map_err(without_answer)?)?;
+        match glance.cluster.problems.is_some_and(|problems| problems.is_empty()) {
+            true => printed,
+            false => Err(Failure::already_reported(Code::Failed)),
+        }
     }
+}
+
+/// Reads the status, and says how fresh its problems are or why they are missing.
+async fn read(
+    connection: &Connection,
+    freshness: Freshness,
+) -> Result<(StatusJson, Result<ViewAge, Failure>), Failure> {
+    connection.connect().await?;
+    let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
+    let view = weakest([cluster.view, nodes.view, trees.view]);
+    // The node may notice only during those reads that it has no leader, so the problems come last.
+    let freshness = if view.confirmed { freshness } else { Freshness::Stale };
+    let (troubles, problems) = tokio::join!(connection.troubles(), connection.problems(freshness));
+    let own = connection.own_trouble(&view.answered_by);
+    let mut cluster =
+        ClusterJson::from(cluster.value).with_troubles(troubles?.into_iter().chain(own.clone()).collect());
+    let listed = problems.map_err(|failure| failure.context("the problems cannot be listed")).map(|read| {
+        let own = own.map(|own| Problem::new(&own.kind, "client", Severity::Warning, own.message).advising(own.advice));
+        cluster.problems = Some(read.value.into_iter().chain(own.map(|own| own.began(Some(human::now())))).collect());
+        read.view
+    });
+    Ok((StatusJson { cluster, nodes: nodes.value, trees: trees.value, view }, listed))
+}
+
+/// With `--check`, the exit code 1 means only that the cluster has named a problem.
+fn without_answer(failure: Failure) -> Failure {
+    if failure.code == Some(Code::Failed) { Failure { code: Some(Code::Unreached), ..failure } } else { failure }
+}
+
+/// The problems, or the troubles if the cluster is too old for that list.
+fn warnings(cluster: &ClusterJson, colour: bool) -> String {
+    let warning = |what: &str, advice: &str| {
+        format!("{} {}\n  {}\n", Style::Red.paint("warning:", colour), one_line(what), one_line(advice))
+    };
+    let Some(problems) = &cluster.problems else {
+        return cluster.troubles.iter().map(|trouble| warning(&trouble.message, &trouble.advice)).collect();
+    };
+    let mut text = String::new();
+    for problem in problems.iter().take(PROBLEMS_SHOWN) {
+        let severity = if problem.severity == Severity::Critical { "critical, " } else { "" };
+        let age = human::millis(human::now().saturating_sub(problem.since));
+        text += &warning(&format!("{} ({severity}for {age})", problem.summary()), &problem.action);
+    }
+    if problems.len() > PROBLEMS_SHOWN {
+        text += &format!("and {} more, which `--output json` lists\n", problems.len() - PROBLEMS_SHOWN);
+    }
+    text
 }
 
 fn render(glance: &StatusJson, colour: bool) -> String {
@@ -64,10 +119,7 @@ fn render(glance: &StatusJson, colour: bool) -> String {
     let nodes_up = if is_known { format!("{up} of {all_nodes} up") } else { all_nodes };
     let all_trees = human::count(trees.len() as u64, "tree");
     let head = format!("cluster {}: {leader}, {nodes_up}, {all_trees}{age}\n", cluster.cluster);
-    let warning = |Trouble { message, advice, .. }: &Trouble| {
-        format!("{} {}\n  {}\n", Style::Red.paint("warning:", colour), one_line(message), one_line(advice))
-    };
-    let warnings: String = cluster.troubles.iter().map(warning).collect();
+    let warnings = warnings(cluster, colour);
     let render_nodes = if is_known { commands::node::render } else { commands::node::render_without_states };
     format!("{head}{warnings}\n{}\n{}", trees_table(trees, is_known, colour), render_nodes(nodes, colour))
 }
@@ -96,7 +148,6 @@ fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::message::ViewAge;
     use pando_protocol::view::{ClusterRow, Kind, State, Verdict};
 
     use super::*;

@@ -10,7 +10,7 @@ mod effects;
 mod handler;
 mod memory_file;
 mod pipes;
-mod program;
+pub(super) mod program;
 mod progress;
 
 use std::cell::OnceCell;

@@ -56,7 +56,8 @@ impl Caller {
         format!("token-{digits}").parse().expect("hexadecimal digits are allowed in a name")
     }
 
-    /// Names the caller as the author of the writes. A node passes on the author that it has verified itself.
+    /// Names the caller as the author of the writes, and hides the logs of tasks from all but admins. A node passes on
+    /// what it has decided itself.
     pub(super) fn sign(&self, call: &mut Call) {
         let writes = match call {
             _ if self.role == Role::Node => return,
@@ -70,6 +71,13 @@ impl Caller {
             | Call::StaleBackup
             | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
+            }
+            Call::Disk { node, remove } if !remove.is_empty() => {
+                return tracing::info!(by = %self, %node, ?remove, "an operator deletes the folders of children that are gone");
+            }
+            Call::Logs { options: Some(options), .. } => {
+                options.hides_tasks = self.role != Role::Admin;
+                return;
             }
             Call::Certificate { node, new: Some(_) } => {
                 return tracing::info!(by = %self, %node, "an operator renews the certificate of a node");

@@ -33,7 +33,7 @@ impl Api {
         loop {
             let cluster = control.cluster();
             let mut items = events_from(&cluster, &mut next);
-            // The older events with an author may take several rounds, and one note covers them all.
+            // The older events may take several rounds, and one note covers them all.
             items.retain(|item| !(is_in_gap && matches!(item, Item::Note(_))));
             is_in_gap = cluster.events.first_number().is_some_and(|oldest| next < oldest);
             drop(cluster);
@@ -62,8 +62,8 @@ fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
     let mut items = Vec::new();
     let oldest = cluster.events.first_number().unwrap_or(cluster.head.next_event);
     if *next < oldest && oldest > 1 && *next > 1 {
-        let has_authored = cluster.events.since(*next).next().is_some_and(|event| event.number < oldest);
-        let except = if has_authored { ", except those with an author" } else { "" };
+        let has_older = cluster.events.since(*next).next().is_some_and(|event| event.number < oldest);
+        let except = if has_older { ", except those about requests, nodes and failures" } else { "" };
         items.push(Item::Note(format!("events {next} to {} are no longer kept{except}", oldest - 1)));
     }
     for event in cluster.events.since(*next).take(EVENTS_AT_ONCE) {

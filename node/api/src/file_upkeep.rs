@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_host::disk::Disk;
 use pando_node_host::threads::DiskThreads;
 use pando_node_runner::files::NodeFiles;
 use pando_protocol::files::Checksum;
@@ -13,22 +14,28 @@ use tokio::time::{Instant, sleep};
 
 /// A file that no spec names stays for this long, because its spec may be on the way.
 const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);
+/// If the disk is short of room, a file that a spec has named before stays only for this long. No upload waits for it.
+const FORMER_STAYS: Duration = Duration::from_secs(60);
 /// The shortest time between two reads of the state, however busy the log is.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The longest pause between two tries to copy a missing file.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Follows the published state. This never returns.
-pub fn run(files: NodeFiles, control: Control, freshness: FreshnessTracker) -> BoxFuture<'static, ()> {
-    Box::pin(follow_state(files, control, freshness))
+pub fn run(files: NodeFiles, disk: Disk, control: Control, freshness: FreshnessTracker) -> BoxFuture<'static, ()> {
+    Box::pin(follow_state(files, disk, control, freshness))
 }
 
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
-async fn follow_state(files: NodeFiles, mut control: Control, freshness: FreshnessTracker) {
+async fn follow_state(files: NodeFiles, disk: Disk, mut control: Control, freshness: FreshnessTracker) {
     let (mut surplus, mut pause) = (SurplusFiles::default(), POLL_EVERY);
+    // The stored files that a spec names, or has named.
+    let mut once_named = BTreeSet::new();
     loop {
+        let is_short = disk.is_short();
         // A state that is behind may not name a file yet that this voter has promised to keep.
-        let may_delete = !surplus.due(Instant::now()).is_empty() && freshness.view().await.leader.is_some();
+        let may_delete =
+            (is_short || !surplus.due(Instant::now()).is_empty()) && freshness.view().await.leader.is_some();
         let (cluster, stored) = (control.cluster(), files.stored.clone());
         let trees = cluster.trees.clone();
         let (named, here) =
@@ -37,6 +44,12 @@ async fn follow_state(files: NodeFiles, mut control: Control, freshness: Freshne
         for file in surplus.due(Instant::now()).into_iter().filter(|_| may_delete) {
             let stored = files.stored.clone();
             DiskThreads::Bulk.run(move || stored.remove_unused(file, SURPLUS_STAYS)).await;
+        }
+        once_named = &(&once_named | &named) & &here;
+        let former = &once_named - &named;
+        for file in former.iter().copied().filter(|_| may_delete && is_short) {
+            let stored = files.stored.clone();
+            DiskThreads::Bulk.run(move || stored.remove_unused(file, FORMER_STAYS)).await;
         }
         if let Err(why) = copy(&files, &named - &here).await {
             if pause == LONGEST_PAUSE {
@@ -57,6 +70,7 @@ async fn follow_state(files: NodeFiles, mut control: Control, freshness: Freshne
             () = new_specs => {}
             () = files.changed.notified() => {}
             () = sleep(pause), if pause > POLL_EVERY => {}
+            () = sleep(FORMER_STAYS / 4), if !former.is_empty() => {}
             () = sleep(SURPLUS_STAYS), if !here.is_empty() => {}
         }
     }

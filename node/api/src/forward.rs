@@ -189,7 +189,7 @@ impl Api {
             Call::Members(change) => Box::pin(self.change_members_here(control, change)).await,
             // Each of these writes is forwarded separately.
             Call::Writes(_) => LeaderOutcome::NotLeader,
-            Call::Files(_) | Call::Task(_) | Call::Certificate { .. } => LeaderOutcome::NotLeader,
+            Call::Files(_) | Call::Task(_) | Call::Certificate { .. } | Call::Disk { .. } => LeaderOutcome::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => LeaderOutcome::NotLeader,
             Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => LeaderOutcome::NotLeader,
         }

@@ -8,6 +8,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::trouble::Trouble;
 use pando_supervision::Cluster;
 
+use super::problems::ProblemSource;
 use super::read::as_of_now;
 use super::{Api, Caller, reports, token_troubles};
 
@@ -65,6 +66,11 @@ impl Inspection<'_> {
     pub fn troubles(&self) -> Vec<Trouble> {
         let tokens = token_troubles::find(&self.control.published.borrow().cluster, &self.api.own, human::now());
         [self.api.troubles.all(), tokens].concat()
+    }
+
+    /// The source of the list of problems.
+    pub fn problems(&self) -> ProblemSource {
+        self.api.problem_source(self.control)
     }
 
     /// The state.

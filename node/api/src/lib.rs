@@ -22,6 +22,8 @@ mod caller;
 mod certificates;
 mod changes;
 mod confirm;
+mod disk_upkeep;
+mod disk_usage;
 mod events;
 pub mod file_upkeep;
 mod files;
@@ -38,6 +40,7 @@ mod members;
 mod node_socket;
 mod permissions;
 mod ports;
+pub mod problems;
 pub mod program_switch;
 mod read;
 pub mod read_queue;
@@ -125,6 +128,10 @@ pub struct Api {
     pub upgrade: program_switch::Upgrade,
     /// Held while this node sends a backup.
     pub backing_up: tokio::sync::Mutex<()>,
+    /// Held while this node clears or measures the folders of children.
+    pub clearing: tokio::sync::Mutex<()>,
+    /// What this voter remembers of recent problems.
+    pub problems: problems::ProblemMemory,
     /// The service addresses on which this node cannot listen.
     pub unserved: UnservedAddresses,
     /// The troubles that this node knows of.

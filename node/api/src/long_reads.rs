@@ -35,6 +35,8 @@ pub struct LongReads {
     pub(super) queue: ReadQueue,
     /// The sums for `status`. They are quick, and an operator needs them most if the other queue is full.
     sums: ReadQueue,
+    /// The same holds for the list of problems.
+    pub(super) problems: ReadQueue,
     transfers: Arc<Semaphore>,
     pub(super) live: RecentLiveRuns,
 }
@@ -44,6 +46,7 @@ impl Default for LongReads {
         Self {
             queue: ReadQueue::new(QUEUE_LIMIT),
             sums: ReadQueue::new(QUEUE_LIMIT),
+            problems: ReadQueue::new(QUEUE_LIMIT),
             transfers: Arc::new(Semaphore::new(TRANSFERS)),
             live: RecentLiveRuns::default(),
         }

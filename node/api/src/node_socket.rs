@@ -10,6 +10,7 @@
 mod asking;
 mod connection;
 mod outbox;
+mod problems;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;

@@ -20,6 +20,7 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
 use pando_protocol::spec::{Pool, SupervisorSpec, Work};
+use pando_protocol::spec_file::task_path;
 use pando_protocol::token::TokenRefusal;
 
 use super::Caller;
@@ -78,7 +79,7 @@ impl Caller {
         self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
     }
 
-    /// Only a node may send for its children, and a token must not give children more mailboxes than it has itself.
+    /// Only a node may send for its children, and a token must not give children more rights than it has itself.
     fn check_senders(&self, write: &Write) -> Result<(), Rejection> {
         if let Some(node) = sending_node(write).filter(|node| self.role != Role::Node || **node != self.name) {
             return Err(Rejection::BadRequest(format!(
@@ -89,6 +90,14 @@ impl Caller {
             && let Some(to) = sends_outside(&spec.root, within)
         {
             let why = format!("{self} allows only {within} and what lies below it, but the spec has {to} in sends_to");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        if let (Some(within), Operation::Apply(spec, _)) = (&self.within, write.change.operation())
+            && reads_problems(&spec.root)
+        {
+            let why = format!(
+                "{self} allows only {within}, but reads_problems shows the whole cluster: use a token without a path"
+            );
             return Err(TokenRefusal::Insufficient(why).into());
         }
         Ok(())
@@ -139,7 +148,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
 fn read_path(query: &Query) -> Option<Path> {
     match query {
         Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
-        Query::Jobs(path) => path.clone(),
+        Query::Jobs(path) | Query::Problems(path) => path.clone(),
         Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => {
             Some(path.clone())
         }
@@ -204,6 +213,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Transfer { .. }
         | Call::Files(_)
         | Call::Task(_)
+        | Call::Disk { .. }
         | Call::Certificate { .. }
         | Call::Members(_) => Vec::new(),
     }
@@ -228,6 +238,13 @@ fn sends_outside<'s>(spec: &'s SupervisorSpec, within: &Path) -> Option<&'s Path
     })
 }
 
+fn reads_problems(spec: &SupervisorSpec) -> bool {
+    spec.children.iter().any(|child| match &child.work {
+        Work::Supervisor(below) => reads_problems(below),
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => process.reads_problems,
+    })
+}
+
 /// The refusal for a node that has a valid certificate, but never had a session or was removed.
 pub(super) fn unknown_node(node: &NodeName) -> Rejection {
     let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
@@ -245,6 +262,8 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Where(_)
             | Query::Troubles
             | Query::AvoidedNodes
+            | Query::Problems(_)
+            | Query::Kinds(_)
             | Query::Jobs(_)
             | Query::Explain(_)
             | Query::History(_)
@@ -267,13 +286,19 @@ fn access_for_call(call: &Call) -> Access {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Access::Read,
             Query::Asked { .. } => Access::Produce,
-            Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => Access::Administer,
+            Query::NamedContent | Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => {
+                Access::Administer
+            }
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Access::Administer,
         // Reading the output takes it away from the client of the task.
         Call::Task(_) => Access::Administer,
+        // A request without options cannot tell the nodes to hide the logs of tasks.
+        Call::Logs { path, options: None, .. } if *path == task_path(&path.tree()) => Access::Administer,
         Call::Events { .. } | Call::Logs { .. } => Access::Read,
+        Call::Disk { remove, .. } if remove.is_empty() => Access::Read,
+        Call::Disk { .. } => Access::Administer,
         // A backup contains the secrets in specs.
         Call::Backup | Call::StaleBackup => Access::Administer,
         Call::Upgrade { .. } | Call::Members(_) | Call::Certificate { .. } => Access::Administer,
@@ -447,6 +472,17 @@ mod tests {
         };
         assert_eq!(apply("/shop/orders"), Ok(()));
         assert!(apply("/bank").unwrap_err().to_string().contains("has /bank in sends_to"));
+    }
+
+    #[test]
+    fn only_a_caller_without_a_path_lets_a_child_read_the_problems() {
+        let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
+        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+        std::sync::Arc::make_mut(process).reads_problems = true;
+        let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
+        assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
+        let limited = Caller { within: Some("/shop".parse().unwrap()), ..admin };
+        assert!(limited.check_change(Change::Apply(spec)).unwrap_err().to_string().contains("reads_problems"));
     }
 
     #[test]

@@ -88,6 +88,7 @@ impl Api {
                 let silent = if has_leader { Vec::new() } else { Box::pin(self.silent_voters()).await };
                 Found::Troubles([silent, self.troubles.all(), mail, tokens].concat())
             }
+            Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within)).await?),
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
             query if reports::is_long(&cluster, &query) => {

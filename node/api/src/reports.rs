@@ -7,6 +7,8 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{Revocation, TokenRole, TokenRow};
+use pando_protocol::view::Kind;
+use pando_supervision::cluster::Member;
 use pando_supervision::placement::balance;
 use pando_supervision::tree::specs;
 use pando_supervision::{Cluster, mail, report};
@@ -47,6 +49,14 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Jobs(existing(cluster, &path, |cluster, path| Some(report::jobs(cluster, Some(path))))?)
         }
         Query::AvoidedNodes => Found::AvoidedNodes(report::avoided_nodes(cluster)),
+        Query::Kinds(paths) => {
+            let kind = |member: &Member| if member.process().is_some() { Kind::Process } else { Kind::Supervisor };
+            // A drain removes a child with `count = "every_node"` only until its node takes work again.
+            let kind_at =
+                |path| cluster.member(path).map(kind).or(cluster.is_on_every_node(path).then_some(Kind::Process));
+            Found::Kinds(paths.iter().map(kind_at).collect())
+        }
+        Query::NamedContent => Found::NamedContent(cluster.named_content()),
         Query::Roots => Found::Tree(report::roots(cluster)),
         Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
@@ -94,7 +104,7 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
             Found::Differences(specs::differences(cluster, &spec)?)
         }
-        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles => {
+        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles | Query::Problems(_) => {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
         }
     })
@@ -115,7 +125,10 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
     match query {
         Query::Mailboxes(_) if cluster.timetable.schedules.len() > FEW => true,
         Query::Tree(None) | Query::Usage(None) | Query::Where(None) | Query::Roots | Query::Mailboxes(None) => is_large,
-        Query::Jobs(None) => is_large,
+        Query::Jobs(None) | Query::NamedContent => is_large,
+        Query::Kinds(paths) => paths.len() > FEW,
+        // The leader answers this from what it remembers, in a queue.
+        Query::Problems(_) => false,
         Query::Moves(_) => cluster.members.len() * cluster.nodes.len() > FEW,
         Query::Spec { tree, .. } => has_many(&Path::root(tree)),
         Query::Deployment(path) => is_searched(path) || has_many(&Path::root(&path.tree())),

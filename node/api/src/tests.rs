@@ -42,6 +42,8 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         build: pando_node_host::builds::own(pando_supervision::RULES),
         upgrade: Default::default(),
         backing_up: Default::default(),
+        clearing: Default::default(),
+        problems: Default::default(),
         unserved: Default::default(),
         revocations: Default::default(),
         trends: Default::default(),

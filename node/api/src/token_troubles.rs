@@ -13,6 +13,11 @@ const NAMED: usize = 20;
 
 /// One trouble for each token, the most urgent first. They belong to no node, so they name `own`.
 pub fn find(cluster: &Cluster, own: &NodeName, now: u64) -> Vec<Trouble> {
+    by_token(cluster, own, now).into_iter().map(|(_, trouble)| trouble).collect()
+}
+
+/// The same, each with its token.
+pub fn by_token<'c>(cluster: &'c Cluster, own: &NodeName, now: u64) -> Vec<(&'c TokenRow, Trouble)> {
     let mut ending: Vec<_> = cluster.tokens.values().filter(|token| ends_soon(token, now)).collect();
     ending.sort_by_key(|token| token.expires);
     let trouble = |TokenRow { name, expires, .. }: &TokenRow| {
@@ -21,7 +26,7 @@ pub fn find(cluster: &Cluster, own: &NodeName, now: u64) -> Vec<Trouble> {
             format!("give its holder a new one from `pando token create`, then run `pando token revoke {name}`");
         Trouble::new("token_expires", own.clone(), message, &advice)
     };
-    ending.into_iter().take(NAMED).map(|token| trouble(token)).collect()
+    ending.into_iter().take(NAMED).map(|token| (&**token, trouble(token))).collect()
 }
 
 fn ends_soon(token: &TokenRow, now: u64) -> bool {

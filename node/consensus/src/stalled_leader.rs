@@ -1,4 +1,4 @@
-//! Hands over leadership if this leader cannot commit, but another voter could.
+//! Hands over leadership if this leader cannot commit or has a full disk, and another voter could commit.
 //!
 //! Heartbeats need no disk, so Raft keeps a leader that reaches a majority, even if a part of that majority cannot
 //! write. For example, the leader's own disk hangs, and its link to one of two followers breaks.
@@ -26,11 +26,16 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 pub async fn watch(control: Control, disk: Disk, peers: Peers, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        if !control.leads() || !troubles.has_found(TroubleKind::LogStalled) {
+        let is_full = disk.is_full();
+        if !control.leads()
+            || control.has_missed_election(&troubles.detours)
+            || !(is_full || troubles.has_found(TroubleKind::LogStalled))
+        {
             continue;
         }
         if let Some(successor) = Box::pin(successor(&control, &disk, &peers)).await {
-            tracing::warn!(%successor, "this node hands over leadership, because only the other voters can commit");
+            let why = if is_full { "its disk is full" } else { "only the other voters can commit" };
+            tracing::warn!(%successor, "this node hands over leadership, because {why}");
             // A node whose disk hangs never learns the result. If it still leads, the next check tries again.
             _ = control.transfer(Some(successor)).await;
         }
@@ -38,11 +43,11 @@ pub async fn watch(control: Control, disk: Disk, peers: Peers, troubles: Trouble
 }
 
 /// Finds a voter that reaches a majority which can write. A failed election would cost all leases, so each voter is
-/// asked. A new leader helps only if it reaches a working voter that this one does not reach.
+/// asked. Unless this disk is full, a new leader helps only if it reaches a working voter that this one does not.
 async fn successor(control: &Control, disk: &Disk, peers: &Peers) -> Option<NodeName> {
     let mut others = control.members().await;
     others.retain(|member| member.role == MemberRole::Voter && member.name != control.own);
-    if others.iter().all(is_reached) {
+    if !disk.is_full() && others.iter().all(is_reached) {
         return None;
     }
     others.sort_by_key(|voter| voter.lag);
@@ -54,7 +59,7 @@ async fn successor(control: &Control, disk: &Disk, peers: &Peers) -> Option<Node
     let (has_own_vote, surveys) = tokio::join!(disk.can_write(), join_all(surveys));
     for (candidate, working) in candidates.into_iter().zip(surveys) {
         let has_majority = (working.len() + usize::from(has_own_vote)) * 2 > others.len() + 1;
-        if has_majority && working.contains(&candidate) && !working.into_iter().all(is_reached) {
+        if has_majority && working.contains(&candidate) && (disk.is_full() || !working.into_iter().all(is_reached)) {
             return Some(candidate.name.clone());
         }
     }

@@ -9,6 +9,7 @@
 //! Troubles are not stored in the replicated log, because they matter most when that log is stalled.
 
 pub mod clocks;
+mod disk;
 pub mod leader;
 pub mod local;
 pub mod ports;
@@ -19,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pando_node_host::transport::detour::Detours;
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::trouble::Trouble;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -34,6 +35,10 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(6);
 /// A kind of trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TroubleKind {
+    /// The disk of a node has no room for new children.
+    DiskFull,
+    /// Less than a tenth of the disk of a node is free.
+    DiskNearlyFull,
     /// The disk of a node is slow or hangs.
     SlowDisk,
     /// The leader has entries that it cannot commit.
@@ -54,11 +59,17 @@ pub enum TroubleKind {
     TwinRefused,
     /// A node of another cluster of the same name has tried to connect.
     ForeignNode,
+    /// A node cannot listen on the address of a service.
+    AddressTaken,
+    /// The lease of a node has almost run out.
+    LeaseLate,
 }
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 14] = [
+        Self::DiskFull,
+        Self::DiskNearlyFull,
         Self::SlowDisk,
         Self::LogStalled,
         Self::VoterBehind,
@@ -69,6 +80,8 @@ impl TroubleKind {
         Self::CertificateExpires,
         Self::TwinRefused,
         Self::ForeignNode,
+        Self::AddressTaken,
+        Self::LeaseLate,
     ];
 
     /// The kind of a trouble, or `None` if a node with a newer build has reported a kind that this build does not know.
@@ -79,6 +92,8 @@ impl TroubleKind {
     /// The name of this kind in JSON, in metrics and in the log.
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::DiskFull => "disk_full",
+            Self::DiskNearlyFull => "disk_nearly_full",
             Self::SlowDisk => "slow_disk",
             Self::LogStalled => "log_stalled",
             Self::VoterBehind => "voter_behind",
@@ -89,11 +104,21 @@ impl TroubleKind {
             Self::CertificateExpires => "certificate_expires",
             Self::TwinRefused => "twin_refused",
             Self::ForeignNode => "foreign_node",
+            Self::AddressTaken => "address_taken",
+            Self::LeaseLate => "lease_late",
         }
     }
 
     fn advice(self) -> &'static str {
         match self {
+            Self::DiskFull => {
+                "it takes no new children until there is room; `pando node disk` shows what takes the space"
+            }
+            Self::DiskNearlyFull => "free space there; `pando node disk` shows what takes it",
+            Self::AddressTaken => "stop the program that uses the port, or give the service another address",
+            Self::LeaseLate => {
+                "if it runs out, children are killed; check the load and the network of the node and the leader"
+            }
             Self::SlowDisk => "check whether that disk is throttled, frozen, failing or busy with other work",
             Self::LogStalled => "changes and restarts wait; check the disks of the voters and the links between them",
             Self::VoterBehind => "do not stop another voter; check the address, the network and the disk of this one",
@@ -120,6 +145,8 @@ pub struct Troubles {
     /// The nodes to which a TCP connection has failed.
     pub failing: FailingNodes,
     found: watch::Sender<Findings>,
+    /// The child that has filled this node's disk.
+    filler: watch::Sender<Option<Path>>,
     reported: Arc<Mutex<Reports>>,
 }
 
@@ -168,7 +195,9 @@ impl Troubles {
 
     fn own(&self) -> Vec<Trouble> {
         let trouble = |((kind, node), message): (&(TroubleKind, NodeName), &String)| {
-            Trouble::new(kind.as_str(), node.clone(), message.clone(), kind.advice())
+            let mut trouble = Trouble::new(kind.as_str(), node.clone(), message.clone(), kind.advice());
+            trouble.path = self.filler.borrow().clone().filter(|_| *kind == TroubleKind::DiskFull);
+            trouble
         };
         self.found.borrow().iter().map(trouble).collect()
     }

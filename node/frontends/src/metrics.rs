@@ -79,6 +79,8 @@ pub struct Here {
     pub node: NodeName,
     /// The troubles that it knows of.
     pub troubles: Vec<Trouble>,
+    /// The problems of the cluster, if it is a voter.
+    pub problems: Vec<pando_protocol::problem::Problem>,
 }
 
 /// The metrics of this node, and on a voter also those of the cluster, in the text format of OpenMetrics.
@@ -100,6 +102,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
             jobs::of_jobs(&mut registry, &cluster);
             mail::of_mailboxes(&mut registry, &cluster);
         }
+        troubles::of_problems(&mut registry, &here.problems);
         of_voter(&mut registry, panics, control.leads(), view);
         work::of_work(&mut registry, control);
     }
@@ -262,12 +265,20 @@ fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certific
         Unit::Seconds,
         expires,
     );
-    if let Some(DiskSpace { free, size }) = disk_space {
+    if let Some(DiskSpace { free, size, free_inodes, inodes }) = disk_space {
+        for (name, help, count) in [
+            ("disk_free_inodes", "Free inodes on the disk that holds this node's data folder", free_inodes),
+            ("disk_inodes", "All inodes of that disk; 0 if its file system has no such limit", inodes),
+        ] {
+            let gauge: Gauge = Gauge::default();
+            gauge.set(i64::try_from(*count).unwrap_or(i64::MAX));
+            registry.register(name, help, gauge);
+        }
         for (name, help, bytes) in [
             (
                 "disk_free",
-                "Free space on the disk that holds this node's data folder. If the disk is full, the node cannot \
-                 write its log and exits",
+                "Free space on the disk that holds this node's data folder. If the disk is full, the node takes \
+                 no new children",
                 free,
             ),
             ("disk_size", "Size of the disk that holds this node's data folder", size),
@@ -376,6 +387,7 @@ mod tests {
             certificate_end: UNIX_EPOCH,
             memory: Memory::new(None),
             runs: Vec::new(),
+            problems: Vec::new(),
             services: Vec::new(),
             node: "n1".parse().unwrap(),
             troubles: Vec::new(),

@@ -73,12 +73,14 @@ impl Forwarder {
         Semaphore::new(self.limit * 3 / 4)
     }
 
-    fn report_full_services(&self) {
+    fn report_troubles(&self) {
         let figures = self.counts.read();
         let full: Vec<_> = figures.iter().filter(|one| one.queued > 0).map(|one| one.path.as_str()).collect();
         let own = &self.own;
         let message = format!("{own} has reached its limit of connections, so new clients of {} wait", full.join(", "));
         self.troubles.set(TroubleKind::ServiceFull, (!full.is_empty()).then(|| (own.clone(), message)));
+        let taken = Vec::from_iter(self.unserved.borrow().values().map(|address| format!("{own} {address}")));
+        self.troubles.set(TroubleKind::AddressTaken, (!taken.is_empty()).then(|| (own.clone(), taken.join("; "))));
     }
 }
 
@@ -155,7 +157,7 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
             forwarder.unserved.send_modify(|all| _ = all.remove(&address.port()));
         }
         forwarder.counts.follow(&routes.borrow(), forwarder.limit * 3 / 4);
-        forwarder.report_full_services();
+        forwarder.report_troubles();
         for address in wanted {
             let listen = || AbortOnDropHandle::new(forwarding().spawn(entry::serve(forwarder.clone(), address)));
             listening.entry(address).or_insert_with(listen);

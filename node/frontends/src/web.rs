@@ -11,9 +11,7 @@
 mod action;
 mod address;
 mod assets;
-mod backlog;
 mod layout;
-mod letter_errors;
 mod over_http;
 mod over_quic;
 mod pages;

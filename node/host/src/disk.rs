@@ -5,17 +5,24 @@
 
 mod delays;
 pub mod folder;
+mod reserve;
+pub mod room;
+mod space;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use pando_node_guard::remedy;
+use pando_protocol::disk::FolderUsage;
 use pando_protocol::replace::FileReplacement;
+use tokio::time::Instant;
 
 use self::delays::Delays;
 pub use self::delays::DiskOperation;
+pub use self::reserve::Reserve;
+pub use self::space::{DiskSpace, Fullness};
 use crate::threads::DiskThreads;
 
 /// The pause between two probes. A node that writes nothing notices a frozen disk at most this late.
@@ -24,28 +31,35 @@ const PROBE_EVERY: Duration = Duration::from_secs(2);
 const PROBE_FILE: &str = ".probe";
 /// A disk whose operations take longer than this is of no use for an election.
 const WRITE_LIMIT: Duration = Duration::from_millis(600);
+/// A disk counts as full for this long after it has refused a write.
+const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(3);
+/// The time that a node needs to find the child that has filled its disk, and the leader to record that.
+const FILLER_KNOWN_AFTER: Duration = Duration::from_secs(5);
+/// The report of a crash waits at most this long for the free space of the disk.
+const MEASURE_LIMIT: Duration = Duration::from_millis(50);
 
 /// The disk of a data folder. Clones share the measurements. No method blocks the calling thread.
 #[derive(Debug, Clone)]
 pub struct Disk {
     folder: Arc<Path>,
     delays: Delays,
-    space: Arc<Mutex<Option<DiskSpace>>>,
+    findings: Arc<Mutex<Findings>>,
 }
 
-/// The free and total space of a disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// The bytes that an unprivileged process may still write.
-    pub free: u64,
-    /// The total size in bytes.
-    pub size: u64,
+#[derive(Debug, Default)]
+struct Findings {
+    space: Option<DiskSpace>,
+    fullness: Fullness,
+    full_since: Option<Instant>,
+    /// When the disk last refused a write for lack of room. A quota shows only in this way.
+    refused: Option<Instant>,
+    largest: Option<FolderUsage>,
 }
 
 impl Disk {
     /// The disk of this folder, with no measurements yet.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into().into(), delays: Delays::default(), space: Arc::default() }
+        Self { folder: folder.into().into(), delays: Delays::default(), findings: Arc::default() }
     }
 
     /// The data folder.
@@ -66,7 +80,50 @@ impl Disk {
 
     /// The space on the disk at the last probe. It is `None` if the kernel did not report it.
     pub fn space(&self) -> Option<DiskSpace> {
-        *self.space.lock().unwrap_or_else(PoisonError::into_inner)
+        self.findings().space
+    }
+
+    /// How full the disk is.
+    pub fn fullness(&self) -> Fullness {
+        let findings = self.findings();
+        let has_refused = findings.refused.is_some_and(|at| at.elapsed() < REFUSAL_COUNTS_FOR);
+        if has_refused { Fullness::Full } else { findings.fullness }
+    }
+
+    /// Whether the disk is so full that the node takes no new children.
+    pub fn is_full(&self) -> bool {
+        self.fullness() == Fullness::Full
+    }
+
+    /// Whether the free space is so near to the margin that old data is evicted now and then.
+    pub fn is_short(&self) -> bool {
+        self.space().is_some_and(|space| !space.has_margin(300))
+    }
+
+    /// Notes that a write has failed for lack of room, or still waits for it.
+    pub fn note_refusal(&self) {
+        self.findings().refused = Some(Instant::now());
+    }
+
+    /// Waits until the disk is not full.
+    pub async fn until_room(&self) {
+        while self.is_full() {
+            tokio::time::sleep(room::RETRY_EVERY).await;
+        }
+    }
+
+    /// The largest folder of a child. It is measured only while the disk is nearly full.
+    pub fn largest_folder(&self) -> Option<FolderUsage> {
+        self.findings().largest.clone()
+    }
+
+    /// Sets [`Self::largest_folder`].
+    pub fn set_largest_folder(&self, largest: Option<FolderUsage>) {
+        self.findings().largest = largest;
+    }
+
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Begins to time one small file operation for [`Self::delay`]. It ends when the result is dropped.
@@ -86,13 +143,21 @@ impl Disk {
         DiskThreads::Small.run(move || delays.time(step)).await
     }
 
-    /// Replaces a file in the data folder with a [`FileReplacement`]. Two calls for one file must not overlap.
+    /// Replaces a file in the data folder with a [`FileReplacement`]. Two calls for one file must not overlap. If the
+    /// disk is full, this uses [`Reserve::Records`].
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let file = FileReplacement::of(&self.folder.join(name));
         let delays = self.delays.clone();
         let _simulated = self.simulated_operation();
-        DiskThreads::Small.run(move || file.write_timed(&bytes, || delays.begin(), || delays.begin_sync())).await
+        let folder = self.folder.clone();
+        let write = move || loop {
+            match file.write_timed(&bytes, || delays.begin(), || delays.begin_sync()) {
+                Err(error) if room::is_lacking(&error) && Reserve::Records.release(&folder) => {}
+                written => return written,
+            }
+        };
+        DiskThreads::Small.run(write).await
     }
 
     /// A simulated disk takes its time before a step, and not within it. This measures that time.
@@ -105,23 +170,42 @@ impl Disk {
         self.delays.longest_running()
     }
 
-    /// Waits while the file system is frozen.
-    pub async fn thawed(&self) {
+    /// Measures the space on the disk. This waits while the file system is frozen.
+    pub async fn probe(&self) {
         let folder = self.folder.clone();
-        self.run(move || probe(&folder)).await;
+        self.note_space(self.run(move || probe(&folder)).await);
+    }
+
+    /// If the disk has just become full, this waits until the leader can know which child has filled it.
+    pub async fn until_filler_is_known(&self) {
+        let folder = self.folder.clone();
+        let measure = DiskThreads::Read.run(move || DiskSpace::of_folder(&folder));
+        if let Ok(space) = tokio::time::timeout(MEASURE_LIMIT, measure).await {
+            self.note_space(space);
+        }
+        let Some(since) = self.findings().full_since else { return };
+        tokio::time::sleep_until(since + FILLER_KNOWN_AFTER).await;
+    }
+
+    fn note_space(&self, space: Option<DiskSpace>) {
+        let mut findings = self.findings();
+        findings.fullness = space.map_or(Fullness::Roomy, |space| space.fullness(findings.fullness));
+        findings.full_since =
+            (findings.fullness == Fullness::Full).then(|| findings.full_since.unwrap_or_else(Instant::now));
+        findings.space = space;
     }
 
     /// Whether a write would succeed soon. A disk that is only slow passes this test.
     pub async fn can_write(&self) -> bool {
-        self.hangs_for() < WRITE_LIMIT && tokio::time::timeout(WRITE_LIMIT, self.thawed()).await.is_ok()
+        !self.is_full()
+            && self.hangs_for() < WRITE_LIMIT
+            && tokio::time::timeout(WRITE_LIMIT, self.probe()).await.is_ok()
     }
 
     /// Keeps [`Self::space`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.
     pub async fn watch(self) {
         loop {
-            let folder = self.folder.clone();
-            let space = self.run(move || probe(&folder)).await;
-            *self.space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+            self.probe().await;
             tokio::time::sleep(PROBE_EVERY).await;
         }
     }
@@ -130,7 +214,5 @@ impl Disk {
 #[expect(clippy::disallowed_methods, reason = "runs on the disk threads")]
 fn probe(folder: &Path) -> Option<DiskSpace> {
     _ = std::fs::remove_file(folder.join(PROBE_FILE));
-    let stats = rustix::fs::statvfs(folder).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-    Some(DiskSpace { free: bytes(stats.f_bavail), size: bytes(stats.f_blocks) })
+    DiskSpace::of_folder(folder)
 }

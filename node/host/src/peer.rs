@@ -92,6 +92,9 @@ pub enum PeerCall {
     Trends,
     /// Asks whether the receiver can write to its disk now.
     CanWrite,
+    /// Removes the folders of these children that are gone, and asks what takes the space on the disk. The answer is a
+    /// [`PeerAnswer::Led`].
+    Disk(Vec<Path>),
 }
 
 /// A message whose sender waits for its reply.

@@ -12,11 +12,15 @@ use quinn::AsyncUdpSocket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use crate::disk::DiskSpace;
+
 /// Simulated threads and a simulated network.
 pub trait Simulator: Sync {
     /// Waits for as long as another thread would need for a step. The caller then does the step itself.
     fn wait(&self, work: Work) -> BoxFuture<'static, ()>;
 
+    /// The space on the node's disk.
+    fn disk_space(&self) -> DiskSpace;
     /// Opens the node's UDP socket.
     fn udp_socket(&self) -> Arc<dyn AsyncUdpSocket>;
 

@@ -9,9 +9,12 @@
 mod archive;
 mod awaited;
 mod download;
+mod eviction;
 mod folder;
 mod image;
 mod install;
+mod leftovers;
+mod named;
 mod packages;
 mod proxies;
 mod shared_work;
@@ -42,6 +45,7 @@ pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
 pub use self::folder::{FileFolder, SparingWriter};
 use self::install::ChildFolder;
+pub use self::leftovers::RecentStarts;
 use self::shared_work::SharedWork;
 pub use self::unpacked::unpacked_folder;
 
@@ -50,6 +54,8 @@ pub use self::unpacked::unpacked_folder;
 pub struct NodeFiles {
     /// The runs that wait for a download.
     pub awaited: AwaitedFiles,
+    /// The children that were started lately, whose folders must not be cleared.
+    pub starts: RecentStarts,
     data: PathBuf,
     /// The files that clients have uploaded with their specs, if this node is a voter.
     pub stored: FileFolder,
@@ -78,6 +84,7 @@ impl NodeFiles {
         let cache = FileFolder::cache(data);
         Self {
             awaited: AwaitedFiles::default(),
+            starts: RecentStarts::default(),
             data: data.to_owned(),
             stored: FileFolder::stored(data),
             downloads: Downloads::new(cache.clone()),
@@ -273,7 +280,7 @@ impl fmt::Debug for NodeFiles {
 /// Runs a blocking function on a new thread. It may take minutes, and so must not occupy one of the node's few shared
 /// disk threads.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
-async fn on_own_thread<T: Send + 'static>(
+pub async fn on_own_thread<T: Send + 'static>(
     step: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let (send, done) = oneshot::channel();

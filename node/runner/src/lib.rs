@@ -19,6 +19,7 @@
 //! | `children` | Starts, checks and stops processes through the guard. |
 //! | `worker` | Talks to a child that has a mailbox. |
 //! | `logs` | Stores and reads the output of children. |
+//! | `files`, `work_folders` | Install the files of specs, and clear and measure the folders of children. |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
@@ -33,6 +34,7 @@ pub mod record;
 mod session;
 pub mod task_streams;
 pub mod voters;
+pub mod work_folders;
 mod worker;
 
 pub use error::{RunnerError, Silence};

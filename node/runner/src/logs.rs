@@ -9,7 +9,7 @@
 
 pub(super) mod capture;
 mod cursor;
-pub(super) mod expiry;
+pub mod expiry;
 mod file;
 mod reader;
 #[cfg(test)]
@@ -31,10 +31,13 @@ pub use self::reader::LogReader;
 pub const LOG_FILE: &str = "output.log";
 /// The number of log files that are kept for a child.
 pub const LOG_FILES: u32 = 3;
-/// The most bytes in one log file.
+/// The most bytes in one log file, unless the spec sets `log_size`.
 pub const LOG_FILE_BYTES: u64 = 10 << 20;
 /// The most bytes of a child's output line in one log record. A longer line is split into several records.
 pub const LINE_BYTES: usize = 16 << 10;
+
+/// This empty file marks the log of a task, which only those may read who may run tasks.
+const TASK_MARK: &str = "task.mark";
 
 /// The folder for a path below `root`. Each name in the path becomes one level of folders.
 pub fn folder_of(root: &FilePath, path: &Path) -> PathBuf {

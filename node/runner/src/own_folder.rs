@@ -14,7 +14,7 @@ use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::sync::watch;
 
 /// The folder below `work/` that holds the temporary folders of runs. No tree can have this name.
-const OF_RUNS: &str = ".runs";
+pub const OF_RUNS: &str = ".runs";
 
 /// The own folder of a run, relative to `work/`.
 pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {

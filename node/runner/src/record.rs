@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use pando_node_host::disk::Disk;
+use pando_node_host::disk::{Disk, room};
 use pando_protocol::ids::SessionId;
 use tokio::task::JoinHandle;
 
@@ -124,7 +124,18 @@ impl SessionRecord {
             }
             let disk = self.disk.clone();
             let text = self.text();
-            self.writing = Some(tokio::spawn(async move { disk.replace(FILE, text.into_bytes()).await }));
+            self.writing = Some(tokio::spawn(write_when_room(disk, text)));
+        }
+    }
+
+    /// Works like [`Self::save`], but does not wait for room on a full disk.
+    pub async fn save_unless_full(&mut self) -> io::Result<()> {
+        loop {
+            match tokio::time::timeout(room::RETRY_EVERY * 4, self.save()).await {
+                Ok(saved) => return saved,
+                Err(_) if self.disk.is_full() => return Err(io::ErrorKind::StorageFull.into()),
+                Err(_) => {}
+            }
         }
     }
 
@@ -135,6 +146,17 @@ impl SessionRecord {
             format!("{} {scope}{stopped}\n", session.0)
         };
         self.sessions.iter().map(line).collect()
+    }
+}
+
+/// Writes the record. On a full disk this waits, as it does on a frozen one.
+async fn write_when_room(disk: Disk, text: String) -> io::Result<()> {
+    loop {
+        match disk.replace(FILE, text.clone().into_bytes()).await {
+            Err(error) if room::is_lacking(&error) => disk.note_refusal(),
+            written => return written,
+        }
+        tokio::time::sleep(room::RETRY_EVERY).await;
     }
 }
 

@@ -71,8 +71,8 @@ impl Transition<'_> {
                 self.restart_countdowns();
                 Ok(Done::Ticked)
             }
-            Command::Penalize { node, why } => {
-                self.penalize(&node, &why);
+            Command::Penalize { node, why, filler } => {
+                self.penalize_disk(&node, &why, filler);
                 Ok(Done::Ticked)
             }
             Command::NoteLease(lease) => {

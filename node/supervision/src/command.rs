@@ -112,6 +112,9 @@ pub enum Command {
         node: NodeName,
         /// The trouble, as a sentence without a full stop.
         why: String,
+        /// The child that has filled the disk.
+        #[serde(default, with = "added::ReportedFiller")]
+        filler: Option<Path>,
     },
     /// Raises the counters after the data folders were restored from a copy. A repetition changes nothing.
     SkipNumbers(NumberFloor),
@@ -205,6 +208,9 @@ pub struct Event {
     /// The values from which the text of the event is formatted when it is read.
     #[serde(default, with = "added::EventValues")]
     pub facts: Option<Box<EventFacts>>,
+    /// Whether the event reports a run that has failed. The cluster keeps such an event longer.
+    #[serde(default, with = "added::EventIsCrash")]
+    pub is_crash: bool,
 }
 
 impl std::fmt::Display for Batch {

@@ -154,6 +154,8 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
+    (PROCESSES, key!("log_size" => process.log_size = memory())),
+    (PROCESSES, key!("reads_problems" => process.reads_problems = boolean())),
     (PROCESSES, key!("job" => job.job = boolean())),
     (PROCESSES, key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\""))),
     (PROCESSES, key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\""))),

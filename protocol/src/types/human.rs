@@ -1,4 +1,4 @@
-//! Times as people read and type them.
+//! Times and amounts as people read and type them.
 
 use std::time::Duration;
 
@@ -39,6 +39,16 @@ pub fn now() -> u64 {
 /// A number with its noun, such as `1 node` or `3 nodes`.
 pub fn count(count: u64, thing: &str) -> String {
     if count == 1 { format!("1 {thing}") } else { format!("{count} {thing}s") }
+}
+
+/// A size such as `3.4 KiB` or `64 MiB`. Rounded down.
+pub fn bytes(bytes: u64) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, each)| bytes >= *each) {
+        None => format!("{bytes} B"),
+        Some((unit, each)) if bytes.is_multiple_of(each) || bytes / each >= 10 => format!("{} {unit}", bytes / each),
+        Some((unit, each)) => format!("{}.{} {unit}", bytes / each, bytes % each * 10 / each),
+    }
 }
 
 /// A number of children, such as `1 child` or `3 children`.

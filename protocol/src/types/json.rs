@@ -8,6 +8,7 @@ use crate::types::ids::{Incarnation, NodeName, Path, TokenName};
 use crate::types::keyed::Marks;
 use crate::types::mail::{DeadLetterRow, Duplicates, MessageRow, Sent, Shown};
 use crate::types::message::{Difference, DifferenceKind, LogLine, ViewAge};
+use crate::types::problem::Problem;
 use crate::types::trouble::Trouble;
 use crate::types::view::{BuildRow, ClusterRow, EventRow, MemberRow, NodeRow, TreeRow, VoterRow};
 
@@ -67,6 +68,10 @@ pub struct ClusterJson {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub troubles: Vec<Trouble>,
+    /// All that is wrong in the cluster, including those troubles. Only `pando status` and its HTTP route include this
+    /// field, and only if a node could make the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
 }
 
 impl ClusterJson {
@@ -99,7 +104,19 @@ impl From<ClusterRow> for ClusterJson {
         let voter =
             |VoterRow { name, raft_id, address, lag }| VoterJson { name, raft_id: raft_id.to_string(), address, lag };
         let voters = voters.into_iter().map(voter).collect();
-        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds, id: None, troubles: Vec::new() }
+        Self {
+            cluster,
+            leader,
+            term,
+            applied,
+            cluster_time_ms,
+            voters,
+            rules,
+            builds,
+            id: None,
+            troubles: Vec::new(),
+            problems: None,
+        }
     }
 }
 

@@ -33,7 +33,7 @@ impl LogRequest {
     /// too.
     pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
         let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
-        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None, node: None } }
+        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, ..LogReadOptions::default() } }
     }
 }
 
@@ -103,7 +103,9 @@ impl LogProgress {
             }
             Item::Log(line) => {
                 self.advance(line);
-                if self.is_repeated(line, new) || self.is_too_old(line) {
+                // Older nodes ignore `until`.
+                let is_too_new = self.request.options.until.is_some_and(|until| line.at > until);
+                if self.is_repeated(line, new) || self.is_too_old(line) || is_too_new {
                     return;
                 }
                 let last = self.last.entry(line.node.clone()).or_default();

@@ -187,6 +187,13 @@ pub enum Call {
         /// A new certificate for the node's present key, in PEM.
         new: Option<String>,
     },
+    /// Measures what takes the space on the disk of a node: [`Reply::Disk`].
+    Disk {
+        /// The node.
+        node: NodeName,
+        /// The folders of children that are gone, which the node deletes first. Only an admin may name any.
+        remove: Vec<Path>,
+    },
 }
 
 /// A change of Raft's membership.

@@ -292,6 +292,12 @@ pub struct ProcessSpec {
     /// Set if the process runs in a container. If `command` is empty, the image's default command runs.
     #[serde(default, with = "added::ImageKey")]
     pub image: Option<Box<Image>>,
+    /// The most bytes of log that the child keeps on each node. `None` means 30 MiB.
+    #[serde(default, with = "added::LogSizeKey")]
+    pub log_size: Option<u64>,
+    /// Whether the process may read the problems of the whole cluster from its node.
+    #[serde(default, with = "added::ReadsProblemsKey")]
+    pub reads_problems: bool,
 }
 
 /// A program and its arguments.
@@ -563,6 +569,8 @@ impl ProcessSpec {
             umask: None,
             env_files: BTreeMap::new(),
             redirect_stderr: false,
+            log_size: None,
+            reads_problems: false,
         }
     }
 }

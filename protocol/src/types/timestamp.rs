@@ -64,6 +64,20 @@ pub fn since(text: &str) -> Result<Duration, String> {
     parse(text, now).map(Duration::from_millis).or(by_age).ok_or_else(|| expected.into())
 }
 
+/// Checks that a span of time is not empty, and that it has no end if it is followed.
+pub fn check_span(since: Option<Duration>, until: Option<Duration>, follow: bool) -> Result<(), String> {
+    match (since, until) {
+        (_, Some(_)) if follow => {
+            Err("a stream with `until` has an end, so it cannot be followed: leave one out".into())
+        }
+        (Some(since), Some(until)) if until <= since => {
+            let [since, until] = [since, until].map(|time| to_second(time.as_millis() as u64));
+            Err(format!("`until` is {until}, which is not after {since}: choose a later `until` or an earlier `since`"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Days since the epoch.
 fn parse_date(text: &str) -> Option<u64> {
     let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else { return None };

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::ids::NodeName;
+use crate::types::codec::table as added;
+use crate::types::ids::{NodeName, Path};
 
 /// Something that slows the cluster down or puts it at risk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -11,6 +12,7 @@ use crate::types::ids::NodeName;
 pub struct Trouble {
     /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
     /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,
+    /// `disk_full`, `disk_nearly_full`, `address_taken`, `lease_late`, `service_full`,
     /// `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,
     /// The node that has the trouble.
@@ -19,11 +21,14 @@ pub struct Trouble {
     pub message: String,
     /// What to do about it.
     pub advice: String,
+    /// The child that has caused the trouble, if that is known.
+    #[serde(default, with = "added::TroublePath")]
+    pub path: Option<Path>,
 }
 
 impl Trouble {
     /// A trouble of this kind on `node`.
     pub fn new(kind: &str, node: NodeName, message: String, advice: &str) -> Self {
-        Self { kind: kind.into(), node, message, advice: advice.into() }
+        Self { kind: kind.into(), node, message, advice: advice.into(), path: None }
     }
 }

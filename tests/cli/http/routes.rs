@@ -278,6 +278,8 @@ fn members(cluster: &mut Cluster, curl: &Curl) {
     until(curl, "nodes", "/1/state", "up");
     let avoided = curl.ok("GET /v1/avoided-nodes");
     assert!(avoided.as_array().unwrap().iter().any(|row| row["node"] == "n2"), "{avoided}");
+    let problems = curl.ok("GET /v1/problems");
+    assert!(problems.as_array().unwrap().iter().any(|row| row["id"] == "node:n2"), "{problems}");
     cluster.node("n2").kill();
     eventually(curl, "DELETE /v1/nodes/n2");
     assert_eq!(curl.ok("GET /v1/nodes").as_array().unwrap().len(), 1);

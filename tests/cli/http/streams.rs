@@ -37,10 +37,10 @@ async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
         curl.with(&["-H", id]).call("GET /v1/events/stream?after=latest").problem("too-old");
     }
 
-    // The older events with an author are left, and the links lead across the gaps between them.
+    // Some older events are left, and the links lead across the gaps between them.
     let all = curl.ok("GET /v1/events?limit=10000").as_array().unwrap().clone();
     let older = &all[..all.len() - EVENTS_KEPT];
-    assert!(older.iter().all(|event| event["by"].is_string()), "{older:?}");
+    assert!(older.iter().any(|event| event["kind"] == "node_up"), "{older:?}");
     assert!(older.iter().any(|event| event["kind"] == "member_restarted" && event["by"] == "token root"), "{older:?}");
     let pages = std::iter::successors(Some(curl.call("GET /v1/events?limit=1")), |page| Some(curl.call(&page.next()?)));
     assert!(pages.map(|page| page.ok()[0].clone()).take(older.len() + 2).eq(all[..older.len() + 2].iter().cloned()));

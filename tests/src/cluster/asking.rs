@@ -2,6 +2,7 @@
 
 use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Change, Changed, Found, Freshness, Item, Query, Reply, Settled};
+use pando_protocol::problem::Problem;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, Format};
@@ -168,6 +169,20 @@ impl Cluster {
     pub async fn make_leader(&self, node: &str) {
         let transfer = async || said(&self.cli(&["cluster", "transfer", node]));
         wait_until(&format!("{node} to lead"), SOON, transfer, |(code, _)| *code == Some(0)).await;
+    }
+
+    /// The problems of the cluster.
+    pub async fn problems(&self) -> Vec<Problem> {
+        match self.ask(Query::Problems(None)).await {
+            Found::Problems(problems) => problems,
+            other => panic!("the answer has no problems: {other:?}"),
+        }
+    }
+
+    /// Waits for a problem of this kind whose summary has this text.
+    pub async fn has_problem(&self, kind: &str, text: &str) {
+        let is_listed = |all: &Vec<Problem>| all.iter().any(|one| one.kind == kind && one.summary().contains(text));
+        wait_until(&format!("{kind} with {text:?}"), SOON, async || self.problems().await, is_listed).await;
     }
 
     /// Every event that is kept, the oldest first.

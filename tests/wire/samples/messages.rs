@@ -217,7 +217,7 @@ pub fn items() -> Vec<Item> {
 fn log_options() -> LogReadOptions {
     let positions = [(node(), [(path(), LogPosition { series: 7, offset: 300 })].into())].into();
     let resume = LogResume { positions, began: Duration::from_secs(9), tail: 5 };
-    LogReadOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume), node: None }
+    LogReadOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume), ..Default::default() }
 }
 
 pub fn rejections() -> Vec<Rejection> {

@@ -378,6 +378,7 @@ fn events() -> Vec<Event> {
         kind,
         stored_text: "it ended".into(),
         is_routine: false,
+        is_crash: false,
         facts: None,
     };
     EventKind::ALL.into_iter().zip(1..).map(event).collect()

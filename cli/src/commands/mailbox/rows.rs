@@ -1,5 +1,6 @@
 //! Mailboxes as tables.
 
+pub use pando_protocol::human::bytes;
 use pando_protocol::mail::{MailboxRow, WorkerRow};
 use pando_protocol::safe_text::one_line;
 
@@ -157,16 +158,6 @@ fn blocked(row: &MailboxRow) -> Option<String> {
     }
     let paused = || format!("an operator paused it: `pando mailbox resume {}` resumes it", row.path);
     row.blocked.clone().or_else(|| row.paused.then(paused))
-}
-
-/// Bytes as people read them: `12 B`, `3.4 KiB`, `64 MiB`.
-pub fn bytes(bytes: u64) -> String {
-    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.into_iter().find(|(_, each)| bytes >= *each) {
-        None => format!("{bytes} B"),
-        Some((unit, each)) if bytes.is_multiple_of(each) || bytes / each >= 10 => format!("{} {unit}", bytes / each),
-        Some((unit, each)) => format!("{}.{} {unit}", bytes / each, bytes % each * 10 / each),
-    }
 }
 
 #[cfg(test)]

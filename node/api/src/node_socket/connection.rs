@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::SocketState;
 use super::asking::ask;
 use super::outbox::Outbox;
+use super::problems::ProblemReader;
 use crate::LARGE;
 
 /// The messages of one connection whose responses are not written yet. Beyond this, the node reads no further lines.
@@ -47,12 +48,13 @@ pub(super) async fn serve(stream: UnixStream, unknown: OwnedSemaphorePermit, sta
     };
     drop(unknown);
     let ended = run.ended.clone();
+    let problems = ProblemReader::new(state.api.clone(), &run);
     let (outbox, mut queues) = (Arc::new(Outbox::new(state, run)), JoinSet::new());
     // The reader bounds this channel.
     let (opened, open) = mpsc::unbounded_channel();
     let mut last_error = None;
     let reading = async {
-        last_error = read_requests(&mut reader, &outbox, &mut queues, opened).await.err();
+        last_error = read_requests(&mut reader, &outbox, &problems, &mut queues, opened).await.err();
         until_hangup(reader.get_ref()).await;
     };
     tokio::select! {
@@ -98,6 +100,7 @@ async fn recognize(
 async fn read_requests(
     reader: &mut BufReader<OwnedReadHalf>,
     outbox: &Arc<Outbox>,
+    problems: &ProblemReader,
     queues: &mut JoinSet<()>,
     opened: mpsc::UnboundedSender<OpenRequest>,
 ) -> Result<(), SendError> {
@@ -114,7 +117,12 @@ async fn read_requests(
         let parsed = if long_line.is_some() { block_in_place(parse) } else { parse() };
         // The waits below depend on this child, so they must not hold up the long lines of others.
         drop((line, long_line));
-        let count = if let Ok((_, Request::Send { messages, .. })) = &parsed { messages.len() } else { 1 };
+        let count = match &parsed {
+            Ok((_, Request::Send { messages, .. })) => messages.len(),
+            // A list of problems may be large, so only a few are open at a time.
+            Ok((_, Request::Problems)) => OPEN_MESSAGES / 4,
+            _ => 1,
+        };
         let place = open_messages.clone().acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32).await;
         let (reference, response) = match parsed {
             Ok((reference, Request::Send { to, messages, when })) => {
@@ -125,6 +133,7 @@ async fn read_requests(
                 let queued = outbox.push(to.clone(), vec![message], None, true, queues).await;
                 (reference, ask(outbox.clone(), to, queued, options).boxed())
             }
+            Ok((reference, Request::Problems)) => (reference, problems.clone().read().boxed()),
             Err((Some(reference), error)) => (reference, std::future::ready(Err(error)).boxed()),
             Err((None, error)) => return Err(error),
         };

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use pando_node_host::disk::room;
 use pando_node_host::threads::{self, DiskThreads, Pool, block_in_place};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
@@ -431,15 +432,31 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let snapshots = self.snapshots.clone();
-        let header = self.header.clone();
-        let cluster = std::mem::take(&mut self.cluster);
-        let began = Instant::now();
-        let built = DiskThreads::Bulk.run(|| at_low_priority(move || snapshots.write(&header, &cluster))).await?;
-        self.took.note(began.elapsed());
-        Ok(as_raft_snapshot(built))
+        let mut cluster = std::mem::take(&mut self.cluster);
+        let mut pause = Duration::from_secs(1);
+        // An error would end Raft, so a snapshot waits for room.
+        loop {
+            let (snapshots, header) = (self.snapshots.clone(), self.header.clone());
+            let began = Instant::now();
+            let write =
+                move || snapshots.write(&header, &cluster).map_err(|error| (io::Error::from(error), Box::new(cluster)));
+            match DiskThreads::Bulk.run(|| at_low_priority(write)).await {
+                Ok(built) => {
+                    self.took.note(began.elapsed());
+                    return Ok(as_raft_snapshot(built));
+                }
+                Err((error, unwritten)) if room::is_lacking(&error) => cluster = *unwritten,
+                Err((error, _)) => return Err(error),
+            }
+            tracing::warn!("the disk has no room for a snapshot, so the Raft log keeps growing: free space there");
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_SNAPSHOT_PAUSE);
+        }
     }
 }
+
+/// The longest pause between two tries to write a snapshot onto a full disk.
+const LONGEST_SNAPSHOT_PAUSE: Duration = Duration::from_secs(30);
 
 /// Keeps this node's view of the cluster's clock from going back when it installs a snapshot with the timestamp
 /// `stamp`.

@@ -11,8 +11,8 @@ pub(super) const START_EMPTY: &str = "move the data folder away but keep the cer
      The node starts empty, and the leader adds it again if a majority of the voters is up; never restore an older \
      copy of a voter while the other voters keep running (if this is the only voter, restore its newest copy)";
 
-/// The reason why the Raft log or a snapshot cannot be used. The storage never retries. Each of these errors stops the
-/// node, except a failed transfer of a snapshot.
+/// The reason why the Raft log or a snapshot cannot be used. Each of these errors stops the node, except a
+/// failed transfer of a snapshot, and a full disk after the start.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation has failed.

@@ -23,10 +23,12 @@
 //!    must be wiped, so that it returns under a new id. If it is not wiped, the leader sends the lost entries again.
 //!    See `allow_log_reversion` in [`crate::raft::config`].
 //!
-//! A failed write is never retried. The log then refuses all further writes with the first error, until the process
-//! ends.
+//! If the disk is full, the writes wait for room, as `open_log.rs` describes. After any other failure, the log refuses
+//! all further writes with the first error, until the process ends.
 
 mod files;
+mod open_log;
+mod rewind;
 mod tail;
 mod thread;
 
@@ -168,7 +170,8 @@ impl LogStore {
         let (files, cuts) = LogFiles::open(folder, options)?;
         let state =
             StateInMemory { positions: files.positions(), unwritten_commit: None, tail: Tail::default(), lost: None };
-        let thread = StorageThread::start(files).map_err(StorageError::io("start a thread for the log in", folder))?;
+        let thread = StorageThread::start(files, options.clone())
+            .map_err(StorageError::io("start a thread for the log in", folder))?;
         let shared = Shared {
             folder: folder.into(),
             cuts,
@@ -233,7 +236,7 @@ impl LogStore {
     /// than `known`. This build could not apply the later entries correctly. Checking at startup stops the node before
     /// it votes in an election. This blocks on the disk.
     pub fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
-        self.shared.thread.files().ensure_known_rules(after, known)
+        self.shared.thread.log().files().map_err(|error| self.unreadable(error))?.ensure_known_rules(after, known)
     }
 
     /// Checks that a leader's request does not contradict this voter's committed entries. `named` holds the log ids in

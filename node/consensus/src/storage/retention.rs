@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftMetrics};
+use pando_node_host::disk::DiskSpace;
 use tokio::sync::watch;
 
 use super::StorageError;
@@ -24,6 +25,12 @@ use crate::types::Types;
 
 /// The default size of the log, 64 MiB. All default [`Limits`] are derived from it.
 pub const DEFAULT_LOG_BYTES: u64 = 64 << 20;
+
+/// The size of the log if the user has set none. A log can grow to many times its size, so it is smaller on a small disk.
+pub fn default_log_bytes(space: Option<DiskSpace>) -> u64 {
+    let known = space.filter(|space| space.size > 0);
+    known.map_or(DEFAULT_LOG_BYTES, |space| (space.size / 32).clamp(1 << 20, DEFAULT_LOG_BYTES))
+}
 
 /// The shortest length of a turn, the time slot in which one voter may start a snapshot. Voters take turns so that a
 /// majority of the disks stays free for new log entries.

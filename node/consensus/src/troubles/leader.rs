@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pando_protocol::added::SUSPECT_NODES;
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::Command;
 use tokio::time::Instant;
 
@@ -31,22 +31,25 @@ pub async fn watch(control: Control, troubles: Troubles) {
     }
 }
 
-/// `penalized` holds the time of the last penalty of each node.
+/// `penalized` holds the time of the last penalty of each node, and of the child that has filled its disk.
 async fn penalize_disks(
     control: &Control,
     epoch: u64,
     troubles: &Troubles,
-    penalized: &mut BTreeMap<NodeName, Instant>,
+    penalized: &mut BTreeMap<(NodeName, Option<Path>), Instant>,
 ) {
     if control.published.borrow().cluster.head.rules < SUSPECT_NODES.since {
         return;
     }
     penalized.retain(|_, at| at.elapsed() < PENALIZE_EVERY);
     for trouble in troubles.all() {
-        if TroubleKind::of(&trouble) == Some(TroubleKind::SlowDisk) && !penalized.contains_key(&trouble.node) {
-            penalized.insert(trouble.node.clone(), Instant::now());
+        let is_of_disk = matches!(TroubleKind::of(&trouble), Some(TroubleKind::SlowDisk | TroubleKind::DiskFull));
+        let key = (trouble.node.clone(), trouble.path.clone());
+        if is_of_disk && !penalized.contains_key(&key) {
+            penalized.insert(key, Instant::now());
+            let penalty = Command::Penalize { node: trouble.node, why: trouble.message, filler: trouble.path };
             // The outcome does not matter. If this leader is deposed, the next one gets the same report.
-            drop(control.submit_in(epoch, Command::Penalize { node: trouble.node, why: trouble.message }).await);
+            drop(control.submit_in(epoch, penalty).await);
         }
     }
 }

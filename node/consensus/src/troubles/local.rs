@@ -14,17 +14,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// voter restarts, the indirect route may work a moment before the direct one, and that is no fault.
 const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 
-/// Checks every second for a slow disk, for voters that are reachable only through another voter, for an expiring
+/// Checks every second for a slow or full disk, for voters that are reachable only through another voter, for an expiring
 /// certificate and for nodes of another cluster. It records the findings in `troubles`, and never returns.
 pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, ids: ClusterIdCheck, troubles: Troubles) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let slow = disk.slowness().map(|time| {
-            let time = human::duration(time);
-            let folder = disk.folder().display();
-            (own.clone(), format!("the disk of {own} is slow: a write to {folder} takes {time}"))
-        });
-        troubles.set(TroubleKind::SlowDisk, slow);
+        super::disk::check(&own, &disk, &troubles);
         let detours = troubles.detours.older_than(BRIEF_DETOUR);
         let ways: Vec<_> = detours.iter().map(|(voter, via)| format!("{voter} only through {via}")).collect();
         let broken = (!ways.is_empty()).then(|| (own.clone(), format!("{own} reaches {}", ways.join(", and "))));

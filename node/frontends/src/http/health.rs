@@ -31,6 +31,7 @@ use pando_node_host::memory::Memory;
 use pando_node_host::transport::Credentials;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
+use pando_protocol::problem::NO_LEADER;
 use pando_protocol::safe_text::one_line;
 use pando_protocol::trouble::Trouble;
 
@@ -170,7 +171,8 @@ async fn metrics(
     {
         return refusal.into_response();
     }
-    let here = metrics::Here {
+    let mut here = metrics::Here {
+        problems: Vec::new(),
         abilities: node_state.abilities,
         presence: node_state.children.presence(),
         lease: node_state.lease,
@@ -186,10 +188,16 @@ async fn metrics(
         Some((control, freshness)) => {
             let view = freshness.view().await;
             let control = control.clone();
+            let problems = check.api.problem_source(&control);
             let scrape = move || {
                 // The metrics of the node itself matter most when its memory is short.
                 let fits = reports::ensure_memory(&control.cluster(), 8, &here.memory)
                     .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
+                if fits.is_ok() {
+                    here.problems = problems.list(None);
+                    // The rest of the list may be out of date, like the other metrics of the cluster.
+                    here.problems.retain(|problem| view.leader.is_some() || problem.kind == NO_LEADER);
+                }
                 Ok(metrics::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
             match node_state.scrapes.shared(Vec::new(), scrape).await {

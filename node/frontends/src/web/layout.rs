@@ -34,7 +34,7 @@ pub struct PageFrame {
 impl PageFrame {
     /// The whole document. `visit` is `None` if the page shows nothing of the state.
     pub fn around(&self, content: PageContent, visit: Option<&PageVisit>) -> PageResponse {
-        let problems = visit.map_or(0, |visit| visit.survey.problems().count);
+        let problems = visit.map_or(0, |visit| visit.survey.problems().all.len());
         // A confirmation must not change while the user reads it, and a search of the stored log costs too much to repeat.
         let is_live = visit.is_some_and(|visit| !matches!(visit.address.page(), "action" | "stored-log"));
         let age = self.view.as_ref().map_or(0, |view| view.age_ms);

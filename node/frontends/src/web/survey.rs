@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use pando_node_api::problems::ProblemSource;
 use pando_node_api::{Inspection, Trends};
 use pando_node_host::threads::Pool;
 use pando_protocol::human;
@@ -47,6 +48,7 @@ pub struct StateSurvey {
     rows: OnceLock<Vec<TreeRow>>,
     nodes: OnceLock<Vec<NodeRow>>,
     mailboxes: OnceLock<Vec<MailboxRow>>,
+    source: ProblemSource,
     problems: OnceLock<ProblemList>,
     explanations: Mutex<BTreeMap<Path, Arc<Explanation>>>,
 }
@@ -98,7 +100,7 @@ impl StateSurvey {
     }
 
     pub fn problems(&self) -> &ProblemList {
-        self.problems.get_or_init(|| problems::find(self))
+        self.problems.get_or_init(|| problems::show(self, self.source.list(self.within.as_ref())))
     }
 
     pub fn explain(&self, path: &Path) -> Result<Arc<Explanation>, Rejection> {
@@ -113,7 +115,7 @@ impl StateSurvey {
         Ok(explanation)
     }
 
-    /// Whether its pages also fit a later state. Restarts and rates fade with time, so pages that have them do not.
+    /// Whether its pages also fit a later state. Problems, restarts and rates change with time, so pages that have them do not.
     fn still_shows(&self, later: &Cluster) -> bool {
         let is_calm = |row: &TreeRow| !matches!(row.verdict, Verdict::Churning | Verdict::Looping);
         let is_idle = |row: &MailboxRow| row.enqueued_per_minute + row.done_per_minute + row.in_flight == 0;
@@ -123,6 +125,8 @@ impl StateSurvey {
             && members.ptr_eq(&later.members)
             && nodes.ptr_eq(&later.nodes)
             && mail.ptr_eq(&later.mail)
+            && self.source.was_calm()
+            && self.problems.get().is_none_or(|problems| problems.all.is_empty())
             && (rollouts, timetable) == (&later.rollouts, &later.timetable)
             && self.rows.get().is_none_or(|rows| rows.iter().all(is_calm))
             && self.mailboxes.get().is_none_or(|rows| rows.iter().all(is_idle))
@@ -176,6 +180,7 @@ impl SurveyCache {
             rows: OnceLock::new(),
             nodes: OnceLock::new(),
             mailboxes: OnceLock::new(),
+            source: inspection.problems(),
             problems: OnceLock::new(),
             explanations: Mutex::default(),
         });

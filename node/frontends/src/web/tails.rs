@@ -10,6 +10,7 @@ use pando_node_host::threads::Pool;
 use pando_protocol::ids::Path;
 use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::Item;
+use pando_protocol::role::Role;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -35,9 +36,9 @@ pub struct LogTail {
     pub items: imbl::Vector<(u64, Arc<Item>)>,
 }
 
-/// The logs that are followed.
+/// The logs that are followed, by their path and by whether an admin reads them. Only admins see the logs of tasks.
 #[derive(Default)]
-pub struct LogTails(Mutex<BTreeMap<Path, TailFollower>>);
+pub struct LogTails(Mutex<BTreeMap<(Path, bool), TailFollower>>);
 
 struct TailFollower {
     tail: watch::Receiver<LogTail>,
@@ -51,8 +52,9 @@ impl LogTails {
         let (mut tail, is_new) = {
             let mut followers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             followers.retain(|_, follower| follower.tail.has_changed().is_ok());
-            let is_new = !followers.contains_key(&path);
-            let follower = followers.entry(path.clone()).or_insert_with(|| start(api.clone(), caller.clone(), path));
+            let key = (path.clone(), caller.role == Role::Admin);
+            let is_new = !followers.contains_key(&key);
+            let follower = followers.entry(key).or_insert_with(|| start(api.clone(), caller.clone(), path));
             follower.used.notify_one();
             (follower.tail.clone(), is_new)
         };

@@ -66,6 +66,12 @@ impl RunBoard {
         Pool::Read.blocking(read).await
     }
 
+    /// The runs that have a process, with their children.
+    pub fn paths(&self) -> Vec<(Incarnation, Path)> {
+        let runs = self.runs().clone();
+        runs.iter().map(|(incarnation, run)| (*incarnation, run.path.clone())).collect()
+    }
+
     /// Whether the main process at `path` is known to have no handler for this signal, and not to block it.
     pub fn lacks_handler(&self, path: &Path, signal: Signal) -> bool {
         let runs = self.runs().clone();

@@ -13,6 +13,7 @@ use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::files::NodeFiles;
+use crate::logs::log_folder;
 use crate::messages::{ChildEvent, ChildOrder, RunStart};
 use crate::own_folder::{self, RunFolders};
 use crate::worker::socket::{SocketFolder, WorkerSocket};
@@ -55,8 +56,13 @@ impl PreparingRuns {
         is_new_here: bool,
         events: &mut VecDeque<ChildEvent>,
     ) -> Option<ChildOrder> {
+        if let ChildOrder::Start(start) = &order {
+            self.sources.files.starts.note(&start.path);
+        }
         let cancelled: Vec<_> = match &order {
-            ChildOrder::Start(start) if is_new_here && self.may_hang_in_its_folder(start) => {
+            ChildOrder::Start(start)
+                if is_new_here && (self.may_hang_in_its_folder(start) || self.sources.disk.is_full()) =>
+            {
                 self.begin(start.clone(), true);
                 return None;
             }
@@ -119,21 +125,59 @@ impl PreparingRuns {
         !has_given_folder && self.sources.disk.hangs_for() >= SUSPECTED_FREEZE
     }
 
-    fn begin(&mut self, start: RunStart, waits_for_thaw: bool) {
+    fn begin(&mut self, start: RunStart, waits_for_disk: bool) {
         let (sources, RunStart { path, incarnation, spec, .. }) = (self.sources.clone(), start.clone());
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
-            if waits_for_thaw {
-                sources.disk.thawed().await;
+            if waits_for_disk {
+                sources.admit(&path, &folder, &spec).await;
             }
             sources.folders.deleted(incarnation).await;
-            (incarnation, sources.prepare((&path, incarnation), &folder, spec).await)
+            (incarnation, sources.prepare_when_room((&path, incarnation), &folder, spec).await)
         };
         self.waiting.insert(incarnation, (start, self.tasks.spawn_on(prepare, &Pool::Work.handle())));
     }
 }
 
 impl RunSources {
+    /// Waits while the disk is frozen. A child that has never run here also waits while the disk is full.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    async fn admit(&self, path: &Path, folder: &str, spec: &ProcessSpec) {
+        self.disk.probe().await;
+        // A child with a folder of its own may leave no trace here. If labels tie it to this node, it must start anyway.
+        if spec.cwd.as_ref().is_some_and(|folder| folder.starts_with('/')) && !spec.place.require.is_empty() {
+            return;
+        }
+        let traces = [self.disk.folder().join("work").join(folder), log_folder(self.disk.folder(), path)];
+        if self.disk.is_full() && !self.disk.run(move || traces.iter().any(|trace| trace.is_dir())).await {
+            self.disk.until_room().await;
+        }
+    }
+
+    /// A full disk is no fault of the child. So the run waits for room, and the node may give it back meanwhile.
+    async fn prepare_when_room(
+        &self,
+        run: (&Path, Incarnation),
+        folder: &str,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Option<WorkerSocket>, String> {
+        let prepared = self.prepare(run, folder, spec.clone()).await;
+        if prepared.is_ok() {
+            return prepared;
+        }
+        self.disk.probe().await;
+        let lacks_margin = || self.disk.space().is_some_and(|space| !space.has_margin(100));
+        if !self.disk.is_full() && !lacks_margin() {
+            return prepared;
+        }
+        while lacks_margin() {
+            self.disk.note_refusal();
+            tokio::time::sleep(pando_node_host::disk::room::RETRY_EVERY).await;
+        }
+        self.disk.until_room().await;
+        self.prepare(run, folder, spec).await
+    }
+
     async fn prepare(
         &self,
         run: (&Path, Incarnation),

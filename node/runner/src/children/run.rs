@@ -24,6 +24,7 @@ use super::ready::{await_readiness, recheck_readiness};
 use super::secrets::SecretEntry;
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
+use crate::logs::writer::LogSettings;
 use crate::messages::{KillReason, Remains, Reporter, RunReport};
 use crate::worker::WorkerHandle;
 
@@ -66,6 +67,7 @@ pub struct LocalRun {
     /// The registration of the secret with which the run authenticates on the node's socket. Dropping it revokes the
     /// secret.
     pub secret: Option<SecretEntry>,
+    pub log: Arc<LogSettings>,
     /// The latest time at which a stopping run gets SIGKILL, even if it asks for more time with `EXTEND_TIMEOUT_USEC=`.
     pub latest_kill: Option<Instant>,
     /// A health check command that starts once the previous one has ended, and the channel for its result.
@@ -140,6 +142,7 @@ impl LocalRun {
             listener: None,
             shown: None,
             secret: None,
+            log: Arc::default(),
             latest_kill: None,
             next_probe: None,
             probes: 0,

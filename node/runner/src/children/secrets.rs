@@ -26,6 +26,8 @@ pub struct KnownRun {
     /// The path that counts as the sender when the run sends a request to a mailbox and waits for the reply. All
     /// workers of a pool use the pool's path, so that one worker can retry a request that another one has sent.
     pub asks_as: Path,
+    /// Whether the run may read the problems of the cluster.
+    pub reads_problems: bool,
     /// The permits for the connections that the run may still open.
     pub connections: Arc<Semaphore>,
     /// This token is cancelled when the run ends.
@@ -48,6 +50,7 @@ impl SecretBoard {
             asks_as: pool.unwrap_or_else(|| path.clone()),
             connections: Arc::new(Semaphore::new(CONNECTIONS_OF_A_RUN)),
             ended: CancellationToken::new(),
+            reads_problems: spec.reads_problems,
         };
         let hash = TokenHash::of(&secret);
         self.runs().insert(hash, run);

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::cgroups::Cgroups;
+use pando_node_guard::messages::EndedHow;
 use pando_node_guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
+use pando_node_host::disk::Disk;
 use pando_node_host::threads::Pool;
 use pando_node_telemetry::traces::{Handling, Traces};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
@@ -29,15 +31,15 @@ use super::setup::RunSetup;
 use super::{ChildOptions, ChildrenError, RunBoard, StartedRun, Victims};
 use crate::logs::capture::{Pipes, capture};
 use crate::logs::expiry::LOGS_KEPT_FOR;
-use crate::logs::writer::LogWriter;
+use crate::logs::writer::{LogSettings, LogWriter};
 use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
 use crate::worker::WorkerHandle;
 use crate::worker::socket::WorkerSocket;
 use crate::worker::state::WorkerLimits;
 
-/// The shortest time between two searches for old logs.
-const OLD_LOGS_EVERY: Duration = Duration::from_secs(60 * 60);
+/// The shortest time between two searches for paths that can be forgotten.
+const FORGET_EVERY: Duration = Duration::from_secs(60 * 60);
 
 /// The runs of this node.
 pub struct RunTable {
@@ -48,9 +50,9 @@ pub struct RunTable {
     pub folders: RunFolders,
     cgroups: Cgroups,
     logs: LogWriter,
-    /// When the logs of children that no longer run here were last removed. It starts as the current time, so that no
-    /// removal happens right after the node's start. The node does not know yet which children will run here then.
-    old_logs: Instant,
+    disk: Disk,
+    /// When old paths were last forgotten.
+    forgot_at: Instant,
     report: Reporter,
     board: RunBoard,
     traces: Traces,
@@ -80,7 +82,7 @@ impl PathMemory {
     /// logs are kept. Tasks and dynamic children get new names all the time, so their paths are forgotten after an
     /// hour.
     fn is_needed(&self, now: Instant) -> bool {
-        let kept_for = if self.is_on_demand { OLD_LOGS_EVERY } else { LOGS_KEPT_FOR };
+        let kept_for = if self.is_on_demand { FORGET_EVERY } else { LOGS_KEPT_FOR };
         self.ended.is_none_or(|at| now.duration_since(at) < kept_for)
     }
 }
@@ -97,7 +99,8 @@ impl RunTable {
             cgroups: options.cgroups.clone(),
             logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
                 .map_err(cannot("start the thread that writes logs"))?,
-            old_logs: Instant::now(),
+            disk: options.disk.clone(),
+            forgot_at: Instant::now(),
             report,
             board: options.board.clone(),
             traces: options.traces.clone(),
@@ -225,7 +228,8 @@ impl RunTable {
             pipes.discard();
             return Err(format!("its command and environment cannot be handed over: {error}"));
         }
-        let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation);
+        let log = Arc::new(LogSettings::of(spec));
+        let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation, log.clone());
         let worker = mail.map(|(mailbox, socket)| {
             let limits = limits(path, mailbox, spec);
             let handling = Handling::new(self.traces.clone());
@@ -241,25 +245,31 @@ impl RunTable {
         });
         let mut run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
         run.secret = entry;
+        run.log = log;
         self.runs.insert(incarnation, run);
         Ok(())
     }
 
-    /// Forgets the paths whose last run ended long ago, and removes their logs, at most once an hour. It is called at
+    /// Forgets the paths whose last run ended long ago, at most once an hour. It is called at
     /// each start of a run, because only starts add paths.
     fn forget_old_paths(&mut self) {
         let now = Instant::now();
-        if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
-            self.old_logs = now;
+        if now.duration_since(self.forgot_at) >= FORGET_EVERY {
+            self.forgot_at = now;
             self.memory_of_paths.retain(|_, memory| memory.is_needed(now));
-            self.logs.remove_old(self.memory_of_paths.keys().cloned().collect());
         }
     }
 
-    fn capture(&self, pipes: Pipes, path: &Path, incarnation: Incarnation) -> oneshot::Sender<()> {
+    fn capture(
+        &self,
+        pipes: Pipes,
+        path: &Path,
+        incarnation: Incarnation,
+        log: Arc<LogSettings>,
+    ) -> oneshot::Sender<()> {
         let (output, ended) = oneshot::channel();
         let path = path.clone();
-        let logs = self.logs.clone();
+        let logs = self.logs.with(log);
         let report = self.report.clone();
         tokio::spawn(async move {
             let stderr = capture(pipes, path, incarnation, ended, logs).await;
@@ -286,6 +296,7 @@ impl RunTable {
             Some(_) if is_ready_new && (had_recheck || new.ready.recheck.is_some()) => true,
             Some(_) => run.spec.alive != spec.alive || old.alive_headers != new.alive_headers,
         };
+        run.log.adapt(&spec);
         run.spec = spec;
         if has_new_check {
             // The spec has changed the health check, so withdraw any failure that the old check has reported. Then kill
@@ -528,11 +539,17 @@ impl RunTable {
         run.secret = None;
         run.draining = None;
         run.ports.close();
-        if let Some(delay) = run.report_delay(&ending) {
+        let delay = run.report_delay(&ending);
+        // A child that fails because it has filled the disk must not escalate and move before the leader knows that.
+        let has_failed = !run.stopping && matches!(ending.how, EndedHow::Code(1..));
+        if delay.is_some() || has_failed {
             run.is_delayed = true;
-            let report = self.report.clone();
+            let (report, disk) = (self.report.clone(), self.disk.clone());
             tokio::spawn(async move {
-                tokio::time::sleep(delay).await;
+                match delay {
+                    Some(delay) => tokio::time::sleep(delay).await,
+                    None => disk.until_filler_is_known().await,
+                }
                 _ = report.send((incarnation, RunReport::DelayOver));
             });
         }

@@ -5,22 +5,22 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use pando_node_host::disk::folder;
+use pando_node_host::disk::{folder, room};
 use pando_protocol::files::Checksum;
 use rand::Rng;
 use ring::digest::{Context, SHA256};
 
-/// Above this size, the cache drops the files that were not used for the longest time.
+use super::named::NamedFiles;
+
+/// Above this size, the cache drops the files that were not used for the longest time, unless a spec names them.
 const CACHE_BYTES: u64 = 4 << 30;
 /// The cache keeps a file for this long in any case, because a child may be about to copy it.
-const IN_USE: Duration = Duration::from_secs(60);
+pub(super) const IN_USE: Duration = Duration::from_secs(60);
 /// A half-written file of this age was left by a crash.
 const ABANDONED: Duration = Duration::from_secs(60 * 60);
-/// The disk space that stored and cached files must leave free, or a tenth of the disk if that is less. They share the
-/// disk with the Raft log, and a voter exits if it cannot write that log.
-const RESERVE: u64 = 256 << 20;
 
 /// A folder of files that are named by their checksums. The modification time of a file says when it was last used.
 #[derive(Debug, Clone)]
@@ -29,16 +29,18 @@ pub struct FileFolder {
     /// The size in bytes above which the least recently used files are deleted. If it is `None`, there is no such
     /// limit.
     capacity: Option<u64>,
+    /// What a cache must not drop.
+    pub(super) named: Arc<NamedFiles>,
 }
 
 impl FileFolder {
     /// The files that a voter stores for the cluster.
     pub fn stored(data: &Path) -> Self {
-        Self { path: data.join("files/stored"), capacity: None }
+        Self { path: data.join("files/stored"), capacity: None, named: Arc::default() }
     }
 
     pub(super) fn cache(data: &Path) -> Self {
-        Self { path: data.join("files/cache"), capacity: Some(CACHE_BYTES) }
+        Self { path: data.join("files/cache"), capacity: Some(CACHE_BYTES), named: Arc::default() }
     }
 
     /// Writes a file and syncs it. Fails if the disk is almost full.
@@ -61,9 +63,6 @@ impl FileFolder {
             fs::rename(&partial, self.path_of(file))?;
             folder::sync(&self.path)
         });
-        if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) && self.capacity.is_some() {
-            self.trim(0);
-        }
         written.inspect_err(|_| _ = fs::remove_file(&partial))
     }
 
@@ -107,13 +106,13 @@ impl FileFolder {
         files.sort();
         let mut total: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
         for (_, bytes, file) in files {
-            if total > capacity && self.remove_unused(file, IN_USE) {
+            if total > capacity && !self.named.has_file(file) && self.remove_unused(file, IN_USE) {
                 total -= bytes;
             }
         }
     }
 
-    fn path_of(&self, file: Checksum) -> PathBuf {
+    pub(super) fn path_of(&self, file: Checksum) -> PathBuf {
         self.path.join(file.to_string())
     }
 }
@@ -138,23 +137,12 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
     }
 }
 
-/// Fails if writing this many more bytes would leave too little space on the disk of this file.
-pub(super) fn ensure_free_space(file: &File, bytes: u64) -> io::Result<()> {
-    let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
-    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    if free.saturating_sub(bytes) < RESERVE.min(size / 10) {
-        let why = "the disk of the node's data folder is almost full: free space there";
-        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-    }
-    Ok(())
-}
-
 /// Writes to a file, but refuses to fill the disk.
 pub struct SparingWriter<'f>(pub &'f File);
 
 impl Write for SparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        ensure_free_space(self.0, bytes.len() as u64)?;
+        room::ensure(self.0, bytes.len() as u64)?;
         self.0.write(bytes)
     }
 

@@ -4,9 +4,11 @@
 //! file is replaced by a rename instead of being written in place.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path as FilePath, PathBuf};
 
@@ -14,7 +16,7 @@ use pando_protocol::files::{Checksum, ChildFile};
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 
 use super::folder::{FileFolder, SparingWriter, copy_checked};
-use super::writer::{FolderWriter, enter};
+use super::writer::{FolderWriter, below, enter};
 
 /// The temporary name of a file while it is being written.
 const PARTIAL: &str = ".pando-partial";
@@ -37,7 +39,7 @@ impl ChildFolder {
 
     /// Removes the files that only the previous spec had.
     pub fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
-        let list = self.lists.join(Checksum::of(self.child.as_bytes()).to_string());
+        let list = self.list();
         let old = fs::read_to_string(&list).unwrap_or_default();
         let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
         if old != new {
@@ -48,10 +50,59 @@ impl ChildFolder {
                     _ = self.remove(path, AtFlags::empty());
                 }
             }
-            let written = fs::create_dir_all(&self.lists).and_then(|()| fs::write(&list, new));
+            let written = match files {
+                [] => fs::remove_file(&list),
+                _ => fs::create_dir_all(&self.lists).and_then(|()| fs::write(&list, new)),
+            };
             written.map_err(|error| format!("cannot write to {}: {error}", self.lists.display()))?;
         }
         Ok(())
+    }
+
+    /// Records what was copied from archives, so that [`Self::uninstall`] can tell it from what the child writes. The
+    /// record has a fingerprint, a space, a path and a zero byte for each entry.
+    pub fn note_unpacked(&self, paths: &[PathBuf], child: &mut FolderWriter) -> io::Result<()> {
+        let mut record = Vec::new();
+        for path in paths {
+            if let Ok(fingerprint) = child.fingerprint(path) {
+                record.extend([fingerprint.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"].concat());
+            }
+        }
+        fs::create_dir_all(&self.lists)?;
+        fs::write(self.unpacked_list(), record)
+    }
+
+    /// Whether Pando has put files into this folder.
+    pub fn has_list(&self) -> bool {
+        self.list().exists() || self.unpacked_list().exists()
+    }
+
+    /// Removes the files that Pando has put here and the child has not changed, and then the lists of them.
+    pub fn uninstall(&self) -> io::Result<()> {
+        let record = fs::read(self.unpacked_list()).unwrap_or_default();
+        let mut child = FolderWriter::of_child(self.parent("", false)?.0);
+        // Without its own list, the folder counts as empty if the child returns.
+        child.remove(super::unpacked::LIST.as_ref())?;
+        self.update_list(&[]).map_err(io::Error::other)?;
+        for entry in record.rsplit(|byte| *byte == 0) {
+            let Some(space) = entry.iter().position(|byte| *byte == b' ') else { continue };
+            let path = below(OsStr::from_bytes(&entry[space + 1..]).as_ref())?;
+            if child.fingerprint(&path).is_ok_and(|now| now.as_bytes() == &entry[..space]) {
+                // This fails for a folder that holds files of the child.
+                _ = child.remove(&path);
+            }
+        }
+        _ = fs::remove_file(self.list());
+        _ = fs::remove_file(self.unpacked_list());
+        Ok(())
+    }
+
+    fn list(&self) -> PathBuf {
+        self.lists.join(Checksum::of(self.child.as_bytes()).to_string())
+    }
+
+    fn unpacked_list(&self) -> PathBuf {
+        self.list().with_extension("unpacked")
     }
 
     /// The files that are missing or differ.

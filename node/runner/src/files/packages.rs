@@ -55,10 +55,9 @@ impl NodeFiles {
         let data = self.data.clone();
         let spec = spec.clone();
         let install = move |folder: super::ChildFolder| {
-            folder
-                .writer()
-                .and_then(|mut child| unpacked::install(&data, &spec.packages, &mut child))
-                .map_err(cannot_write)
+            let mut child = folder.writer().map_err(cannot_write)?;
+            let written = unpacked::install(&data, &spec.packages, &mut child).map_err(cannot_write)?;
+            if spec.is_transitory() { Ok(()) } else { folder.note_unpacked(&written, &mut child).map_err(cannot_write) }
         };
         self.in_folder(child, install).await
     }

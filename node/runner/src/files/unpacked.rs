@@ -16,20 +16,21 @@ use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
+use pando_node_host::disk::room;
 use pando_protocol::files::Checksum;
 use pando_protocol::package::{Package, PackageKind};
 use rustix::fs::{FlockOperation, flock};
 
 use super::archive::Unpacker;
-use super::folder::{FileFolder, SparingWriter, ensure_free_space};
+use super::folder::{FileFolder, SparingWriter};
 use super::image;
 use super::writer::{FolderWriter, below};
 
 /// An unpacked archive or image that was not used for this long is deleted when the next one is unpacked.
-const UNUSED: Duration = Duration::from_secs(60 * 60);
+pub(super) const UNUSED: Duration = Duration::from_secs(60 * 60);
 /// The name of a file in each child's folder that records which archives are installed there. It holds a checksum that
 /// identifies the archives, followed by all paths that came from them.
-const LIST: &str = ".pando-packages";
+pub(super) const LIST: &str = ".pando-packages";
 /// The most bytes that are read of [`LIST`], because the child can change that file.
 const MAX_LIST: u64 = 256 << 20;
 
@@ -57,27 +58,41 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     _ = fs::remove_dir_all(&partial);
     let archive = tempfile::tempfile_in(all)?;
     pieces.iter().try_for_each(|(piece, folder)| folder.copy_to(*piece, &mut SparingWriter(&archive)))?;
+    fs::create_dir(&partial)?;
+    let held = hold(&partial)?;
     let unpacked = match kind {
         PackageKind::Files | PackageKind::Archive => {
             Unpacker::new(&partial.join(CONTENT_FOLDER), false).and_then(|mut unpacker| unpacker.unpack(archive))
         }
         PackageKind::Image => image::unpack(archive, &partial),
     };
+    _ = held.set_modified(SystemTime::now());
     unpacked.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| _ = fs::remove_dir_all(&partial))
 }
 
 fn remove_unused(all: &Path) {
-    for folder in fs::read_dir(all).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        let used = folder.metadata().and_then(|metadata| metadata.modified());
-        let has_container = File::open(folder.join(SETTINGS_FILE))
-            .is_ok_and(|settings| flock(settings, FlockOperation::NonBlockingLockExclusive).is_err());
-        if used.is_ok_and(|at| at.elapsed().unwrap_or_default() >= UNUSED) && !has_container {
-            // Rename the folder before deleting it. If the deletion is interrupted, the remains must not be mistaken
-            // for a completely unpacked archive.
-            let aside = folder.with_extension("removed");
-            _ = fs::rename(&folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
-        }
+    fs::read_dir(all).into_iter().flatten().flatten().for_each(|entry| remove_if_unused(&entry.path(), UNUSED));
+}
+
+/// Deletes an unpacked archive or image that was not used for `time`, unless a container or a copy is using it.
+pub(super) fn remove_if_unused(folder: &Path, time: Duration) {
+    let used = folder.metadata().and_then(|metadata| metadata.modified());
+    let is_locked =
+        |path: &Path| File::open(path).is_ok_and(|open| flock(open, FlockOperation::NonBlockingLockExclusive).is_err());
+    let is_old = used.is_ok_and(|at| at.elapsed().unwrap_or_default() >= time);
+    if is_old && !is_locked(folder) && !is_locked(&folder.join(SETTINGS_FILE)) {
+        // Rename the folder before deleting it. If the deletion is interrupted, the remains must not be mistaken for a
+        // completely unpacked archive.
+        let aside = folder.with_extension("removed");
+        _ = fs::rename(folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
     }
+}
+
+/// Keeps a folder from being evicted until the result is dropped.
+fn hold(folder: &Path) -> io::Result<File> {
+    let open = File::open(folder)?;
+    flock(&open, FlockOperation::LockShared)?;
+    Ok(open)
 }
 
 /// Whether exactly these archives are already installed in the folder of a child.
@@ -90,8 +105,9 @@ pub(super) fn are_installed(data: &Path, packages: &[Package], child: &mut Folde
 }
 
 /// Copies the unpacked content of these archives into the folder of a child, and removes the files that only earlier
-/// archives had.
-pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWriter) -> io::Result<()> {
+/// archives had. Returns all paths that it has written, each folder before its content.
+pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWriter) -> io::Result<Vec<PathBuf>> {
+    let _held = packages.iter().map(|package| hold(&unpacked_folder(data, package))).collect::<io::Result<Vec<_>>>()?;
     let mut entries = Vec::new();
     for package in packages {
         list(&unpacked_folder(data, package).join(CONTENT_FOLDER), package.to.as_ref(), &mut entries)?;
@@ -113,9 +129,10 @@ pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWrite
         copy(from, path, child).map_err(|error| io::Error::other(format!("{path:?}: {error}")))?;
     }
     if packages.is_empty() {
-        return child.remove(LIST.as_ref());
+        return child.remove(LIST.as_ref()).map(|()| Vec::new());
     }
-    std::os::unix::fs::FileExt::write_all_at(&list, heading.as_bytes(), 0)
+    std::os::unix::fs::FileExt::write_all_at(&list, heading.as_bytes(), 0)?;
+    Ok(paths.into_iter().map(Path::to_owned).collect())
 }
 
 fn heading(data: &Path, packages: &[Package]) -> String {
@@ -151,7 +168,7 @@ fn copy(from: &Path, to: &Path, child: &mut FolderWriter) -> io::Result<()> {
         return child.folder(to)?.set_permissions(metadata.permissions());
     }
     let mut target = child.file(to)?;
-    ensure_free_space(&target, metadata.len())?;
+    room::ensure(&target, metadata.len())?;
     // `io::copy` lets the kernel do the copy, which shares the blocks if the file system supports that.
     io::copy(&mut File::open(from)?, &mut target)?;
     target.set_modified(metadata.modified()?)?;

@@ -10,7 +10,8 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, chownat, linkat, mkdirat, openat, symlinkat, unlinkat};
+use pando_node_host::disk::room;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, chownat, linkat, mkdirat, openat, statat, symlinkat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
@@ -21,7 +22,7 @@ const MAX_DEPTH: usize = 100;
 
 /// Writes entries below one folder. All paths must come from [`below`].
 pub(super) struct FolderWriter {
-    root: OwnedFd,
+    root: File,
     /// The folder that was opened last. Most entries are in the same folder as the previous entry.
     last: Option<(PathBuf, OwnedFd)>,
     /// Whether a file may replace a folder that is not empty. This is false in a child's own folder, which may hold the
@@ -44,16 +45,17 @@ impl FolderWriter {
     /// Creates a folder that only the node uses.
     pub fn create(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        Ok(Self { root: File::open(root)?.into(), last: None, replaces_folders: true })
+        Ok(Self { root: File::open(root)?, last: None, replaces_folders: true })
     }
 
     /// Writes into the own folder of a child.
     pub fn of_child(root: OwnedFd) -> Self {
-        Self { root, last: None, replaces_folders: false }
+        Self { root: root.into(), last: None, replaces_folders: false }
     }
 
     /// Makes a folder unless it is there, and opens it.
     pub fn folder(&mut self, path: &Path) -> io::Result<File> {
+        room::ensure(&self.root, 0)?;
         let (above, name) = self.parent(path, true)?;
         if let Ok(folder) = openat(above, name, FOLDER, Mode::empty()) {
             return Ok(folder.into());
@@ -93,6 +95,17 @@ impl FolderWriter {
         Ok(chownat(above, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
+    /// A text without spaces that changes if somebody replaces an entry or writes to it. For a folder, it does not depend
+    /// on the content.
+    pub fn fingerprint(&mut self, path: &Path) -> io::Result<String> {
+        let (above, name) = self.parent(path, false)?;
+        let found = statat(above, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+            return Ok(found.st_ino.to_string());
+        }
+        Ok(format!("{}:{}:{}.{}", found.st_ino, found.st_size, found.st_mtime, found.st_mtime_nsec))
+    }
+
     /// The names in a folder.
     pub fn names_in(&mut self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         let pinned = pinned(self.open(folder, true)?);
@@ -112,6 +125,8 @@ impl FolderWriter {
     }
 
     fn replace<T>(&mut self, path: &Path, make: impl Fn(&OwnedFd, &OsStr) -> Result<T, Errno>) -> io::Result<T> {
+        // Each entry takes an inode, even if it is empty.
+        room::ensure(&self.root, 0)?;
         let (above, name) = self.parent(path, true)?;
         match make(above, name) {
             Err(Errno::EXIST) => self.remove(path)?,
@@ -132,7 +147,9 @@ impl FolderWriter {
             Some(known) => known,
             None => (
                 folder.into(),
-                folder.iter().try_fold(self.root.try_clone()?, |above, part| enter(&above, part, creates))?,
+                folder
+                    .iter()
+                    .try_fold(OwnedFd::from(self.root.try_clone()?), |above, part| enter(&above, part, creates))?,
             ),
         };
         Ok(&self.last.insert(opened).1)

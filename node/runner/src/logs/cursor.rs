@@ -57,9 +57,18 @@ impl LogCursor {
     }
 
     /// Moves the cursor back so that it reads the last `tail` lines that are not older than `since`. If `all_from` is
-    /// set, it also reads all lines from that time on.
-    pub fn seek(&mut self, tail: u32, since: Option<Duration>, all_from: Option<Duration>) -> io::Result<()> {
-        let files = LogFile::open_all(&self.folder)?;
+    /// set, it also reads all lines from that time on. With `until`, the log counts as ending at that time.
+    pub fn seek(
+        &mut self,
+        tail: u32,
+        (since, until): (Option<Duration>, Option<Duration>),
+        all_from: Option<Duration>,
+    ) -> io::Result<()> {
+        let mut files = LogFile::open_all(&self.folder)?;
+        let has_lost_start = files.first().is_some_and(|oldest| oldest.start > 0);
+        if let Some(until) = until {
+            end_at(&mut files, until)?;
+        }
         self.end = files.last().map(|newest| newest.at(newest.end));
         let mut found = 0;
         let mut older = 0;
@@ -79,7 +88,7 @@ impl LogCursor {
             }
         }
         self.position = files.first().map(|oldest| oldest.at(oldest.start));
-        if older == 0 && self.position.is_some_and(|position| position.offset > 0) {
+        if older == 0 && has_lost_start {
             self.remarks.push(LogRemark::BeyondRetention);
         }
         Ok(())
@@ -252,4 +261,16 @@ impl LogCursor {
         self.remarks.extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));
         from.is_some()
     }
+}
+
+/// Lets the files of a log end after the last record that is not newer than `until`.
+fn end_at(files: &mut Vec<LogFile>, until: Duration) -> io::Result<()> {
+    while let Some(newest) = files.last_mut() {
+        if let Some(end) = newest.search_back(|record| record.at <= until)? {
+            newest.end = end;
+            break;
+        }
+        files.pop();
+    }
+    Ok(())
 }

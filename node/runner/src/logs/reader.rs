@@ -13,9 +13,10 @@ use std::{fs, io};
 use pando_node_host::peer::PeerItem;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
+use pando_protocol::spec_file::task_path;
 
 use super::cursor::{LogCursor, LogRemark};
-use super::log_folder;
+use super::{TASK_MARK, log_folder};
 
 /// The most logs that a reader keeps open at once, each with a read buffer. Any further logs are opened again for each
 /// read.
@@ -39,6 +40,8 @@ pub struct LogReader {
     /// The logs with unread lines, by the time of their next line.
     waiting: BinaryHeap<Reverse<(Duration, usize)>>,
     open: BTreeSet<usize>,
+    /// The logs that were refused.
+    hidden: BTreeSet<usize>,
     items: Vec<PeerItem>,
 }
 
@@ -50,16 +53,16 @@ impl LogReader {
             Some(mut resume) => (resume.tail, Some(resume.began), resume.positions.remove(&node)),
             None => (request.tail, None, None),
         };
-        let since = request.options.since;
+        let span = (request.options.since, request.options.until);
         let is_resumed = resumed.is_some();
-        let (logs, known, waiting, open, items) = Default::default();
-        let mut reader = Self { data: data.into(), node, request, logs, known, waiting, open, items };
+        let (logs, known, waiting, open, hidden, items) = Default::default();
+        let mut reader = Self { data: data.into(), node, request, logs, known, waiting, open, hidden, items };
         let mut positions = resumed.unwrap_or_default();
         reader.discover(reader.request.path.clone())?;
         for index in 0..reader.logs.len() {
             let (path, cursor) = &mut reader.logs[index];
             cursor.position = positions.get(path).copied();
-            let found = if is_resumed { cursor.refresh() } else { cursor.seek(tail, since, all_from) };
+            let found = if is_resumed { cursor.refresh() } else { cursor.seek(tail, span, all_from) };
             positions.extend(cursor.position.map(|position| (path.clone(), position)));
             reader.queue(index, found);
         }
@@ -147,8 +150,15 @@ impl LogReader {
     /// Puts the log at `index` into `self.waiting` if it has more lines. `last_step` is the result of the previous
     /// operation on that log. After an error the log is not queued, and the user gets a notice.
     fn queue(&mut self, index: usize, last_step: io::Result<()>) {
-        let cursor = &mut self.logs[index].1;
+        let (path, cursor) = &mut self.logs[index];
         match last_step.and_then(|()| cursor.next_time()) {
+            // A task may start after the request, so this is checked whenever there is a line.
+            Ok(Some(_)) if self.request.options.hides_tasks && is_of_task(&self.data, path) => {
+                cursor.finish();
+                if self.hidden.insert(index) {
+                    self.items.push(PeerItem::Missing(format!("{path} is a task, so only an admin may read its log")));
+                }
+            }
             Ok(Some(at)) => {
                 self.waiting.push(Reverse((at, index)));
                 if self.open.len() < OPEN_LOGS {
@@ -185,4 +195,13 @@ impl LogReader {
             });
         }
     }
+}
+
+/// Older releases left no mark, but `pando run` has always named its tree `run-` and twelve hexadecimal digits.
+fn is_of_task(data: &FilePath, path: &Path) -> bool {
+    let tree = path.tree();
+    let is_random = |digits: &str| digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    *path == task_path(&tree)
+        && (tree.as_str().strip_prefix("run-").is_some_and(is_random)
+            || log_folder(data, path).join(TASK_MARK).exists())
 }

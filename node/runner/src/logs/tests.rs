@@ -180,8 +180,7 @@ async fn logs_of_children_that_are_gone_are_removed_a_week_after_their_last_line
         let age = if path.name() == "new" { LOGS_KEPT_FOR / 2 } else { LOGS_KEPT_FOR * 2 };
         file.set_modified(SystemTime::now() - age).unwrap();
     }
-    writer.remove_old(BTreeSet::from([path("/shop/web")]));
-    writer.flush().await;
+    expiry::remove_expired(data.path(), &BTreeSet::from([path("/shop/web")]));
     let left = paths.map(|path| log_folder(data.path(), &path).join(LOG_FILE).exists());
     assert_eq!(left, [true, false, true, false]);
     assert!(!data.path().join("logs/gone").exists());
@@ -204,4 +203,17 @@ async fn lost_lines_are_counted_and_reported_when_writing_works_again() {
     let lines = texts(lines);
     assert!(lines[0].contains("2 lines are missing"), "{lines:?}");
     assert_eq!(lines[1], "there again");
+}
+
+#[tokio::test]
+async fn the_tail_ends_at_the_time_that_is_asked_for() {
+    let (data, writer) = start(80);
+    for second in 11..20 {
+        write(&writer, line_at(second, "/shop/web")).await;
+    }
+    for (until, expected) in [(12, vec!["11", "12"]), (17, vec!["16", "17"]), (99, vec!["18", "19"]), (5, vec![])] {
+        let mut request = LogRequest::below("/shop".parse().unwrap(), Some(2), false, None);
+        request.options.until = Some(Duration::from_secs(until));
+        assert_eq!(read(&mut LogReader::open(data.path(), "n1".parse().unwrap(), request).unwrap()), expected);
+    }
 }

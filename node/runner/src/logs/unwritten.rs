@@ -28,7 +28,12 @@ pub fn subtract(folder: &Path, lines: u64) {
     }
 }
 
-/// Forgets the numbers of lost lines for all log folders below `root`, except for the folders in `alive`.
+/// Forgets the numbers of lost lines for all log folders below `root`, except for the folders in `alive`
+/// and those that still exist. This blocks.
+#[expect(clippy::disallowed_methods, reason = "on the thread that removes old logs")]
 pub fn retain(root: &Path, alive: &BTreeSet<PathBuf>) {
-    counts().retain(|folder, _| !folder.starts_with(root) || alive.contains(folder));
+    let known: Vec<PathBuf> =
+        counts().iter().filter(|(_, lines)| **lines > 0).map(|(folder, _)| folder.clone()).collect();
+    let existing: BTreeSet<PathBuf> = known.into_iter().filter(|folder| folder.exists()).collect();
+    counts().retain(|folder, _| !folder.starts_with(root) || alive.contains(folder) || existing.contains(folder));
 }

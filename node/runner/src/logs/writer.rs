@@ -8,23 +8,24 @@
 //!
 //! No file stays open between two batches. So an operator can remove a log at any time, and its space is freed.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pando_node_host::disk::{Disk, remedy};
+use pando_node_host::disk::{Disk, remedy, room};
 use pando_node_host::threads;
 use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::spec::ProcessSpec;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::expiry::{self, LOGS_KEPT_FOR};
 use super::file::{self, LogFile, LogRecord};
-use super::{LOG_FILES, log_folder, unwritten};
+use super::{LOG_FILES, TASK_MARK, log_folder, unwritten};
 
 /// The most batches of lines that may wait to be written to disk. Each batch comes from one read of a child's pipe. In
 /// the worst case, if children write only empty lines, a full queue takes about 30 MiB.
@@ -59,13 +60,35 @@ pub struct LogBatch {
 pub struct LogWriter {
     queue: Sender<LogJob>,
     data: PathBuf,
+    settings: Arc<LogSettings>,
+}
+
+/// What the spec of a run says about its log.
+#[derive(Debug, Default)]
+pub struct LogSettings {
+    /// The key `log_size`, or 0 for the default. A new spec changes it while the child runs.
+    size: AtomicU64,
+    is_task: bool,
+}
+
+impl LogSettings {
+    pub fn of(spec: &ProcessSpec) -> Self {
+        Self { size: spec.log_size.unwrap_or(0).into(), is_task: spec.abandon_after().is_some() }
+    }
+
+    pub fn adapt(&self, spec: &ProcessSpec) {
+        self.size.store(spec.log_size.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    fn file_bytes(&self) -> Option<u64> {
+        Some(self.size.load(Ordering::Relaxed) / u64::from(LOG_FILES)).filter(|bytes| *bytes > 0)
+    }
 }
 
 #[derive(Debug)]
 enum LogJob {
-    Write(LogBatch),
+    Write(LogBatch, Arc<LogSettings>),
     Flush(oneshot::Sender<()>),
-    RemoveOld(BTreeSet<Path>),
 }
 
 impl LogWriter {
@@ -81,10 +104,10 @@ impl LogWriter {
                     thread.take(job);
                 }
             });
-            return Ok(Self { queue, data });
+            return Ok(Self { queue, data, settings: Arc::default() });
         }
         std::thread::Builder::new().name("pando-logs".into()).spawn(move || thread.run(jobs))?;
-        Ok(Self { queue, data })
+        Ok(Self { queue, data, settings: Arc::default() })
     }
 
     /// Creates a writer that behaves as if its disk hung: its queue stays full until the second returned value is
@@ -93,7 +116,7 @@ impl LogWriter {
     pub(super) fn hung(data: PathBuf) -> (Self, impl Sized) {
         let (queue, jobs) = channel(1);
         queue.try_send(LogJob::Flush(oneshot::channel().0)).unwrap();
-        (Self { queue, data }, jobs)
+        (Self { queue, data, settings: Arc::default() }, jobs)
     }
 
     /// Queues lines, and waits a moment if the queue is full. It does not wait if lines were lost just before, because
@@ -105,7 +128,7 @@ impl LogWriter {
         let Ok(Ok(permit)) = timeout(wait, self.queue.reserve()).await else {
             return Err(batch.lost + batch.lines.len() as u64);
         };
-        permit.send(LogJob::Write(batch));
+        permit.send(LogJob::Write(batch, self.settings.clone()));
         Ok(())
     }
 
@@ -120,10 +143,9 @@ impl LogWriter {
         unwritten::add(log_folder(&self.data, path), lines);
     }
 
-    /// Asks the writing thread to remove logs older than [`LOGS_KEPT_FOR`], except those of the children in `running`.
-    /// The request is dropped if the thread's queue is full.
-    pub fn remove_old(&self, running: BTreeSet<Path>) {
-        _ = self.queue.try_send(LogJob::RemoveOld(running));
+    /// A handle that writes with the settings of one run.
+    pub fn with(&self, settings: Arc<LogSettings>) -> Self {
+        Self { settings, ..self.clone() }
     }
 
     /// Returns when all queued lines are written or lost. Call it with a timeout, because the disk may hang.
@@ -150,31 +172,16 @@ impl LogThread {
 
     fn take(&self, job: LogJob) {
         match job {
-            LogJob::Write(batch) => self.write(&batch),
+            LogJob::Write(batch, settings) => self.write(&batch, &settings),
             // The caller may have given up.
             LogJob::Flush(done) => _ = done.send(()),
-            LogJob::RemoveOld(running) => self.remove_old(&running),
         }
     }
 
-    fn remove_old(&self, running: &BTreeSet<Path>) {
-        let folder = self.disk.folder().join("logs");
-        let before = SystemTime::now() - LOGS_KEPT_FOR;
-        let alive = running.iter().map(|path| log_folder(self.disk.folder(), path)).collect();
-        unwritten::retain(&folder, &alive);
-        match expiry::remove(&folder, &alive, before) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %folder.display(), %error, "logs of children that are gone cannot be removed");
-            }
-            _ => {}
-        }
-    }
-
-    fn write(&self, batch: &LogBatch) {
-        let _operation = self.disk.operation();
+    fn write(&self, batch: &LogBatch, settings: &LogSettings) {
         let folder = log_folder(self.disk.folder(), &batch.path);
         let lost_before = unwritten::count(&folder);
-        let Err(error) = self.append(&folder, records(batch, lost_before + batch.lost)) else {
+        let Err(error) = self.append(&folder, settings, records(batch, lost_before + batch.lost)) else {
             return unwritten::subtract(&folder, lost_before);
         };
         if lost_before == 0 {
@@ -187,11 +194,17 @@ impl LogThread {
     }
 
     #[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
-    fn append(&self, folder: &FilePath, mut bytes: Vec<u8>) -> io::Result<()> {
+    fn append(&self, folder: &FilePath, settings: &LogSettings, mut bytes: Vec<u8>) -> io::Result<()> {
+        // This comes first, because it may delete the files of this log too.
+        room::ensure(&File::open(self.disk.folder())?, bytes.len() as u64)?;
+        let _operation = self.disk.operation();
         let mut newest = open_newest(folder)?;
         let mut length = newest.metadata()?.len();
+        if settings.is_task && !folder.join(TASK_MARK).exists() {
+            File::create(folder.join(TASK_MARK))?;
+        }
         let mut last = [0];
-        if length > 0 && length + bytes.len() as u64 > self.file_bytes {
+        if length > 0 && length + bytes.len() as u64 > settings.file_bytes().unwrap_or(self.file_bytes) {
             if let Some(full) = LogFile::open(&file::name(folder, 0))? {
                 bytes.splice(..0, file::header(full.at(full.end)).into_bytes());
             }

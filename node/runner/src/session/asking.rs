@@ -201,7 +201,7 @@ impl<P: Processes> Runner<P> {
     pub(super) async fn record_stop(&mut self) {
         let Some(session) = self.left_under else { return };
         self.record.stop(session);
-        if let Err(error) = self.record.save().await {
+        if let Err(error) = self.record.save_unless_full().await {
             tracing::warn!(%error, "cannot record that all children were stopped: the cluster may count this node as lost");
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{Runner, SessionState};
 use crate::messages::{ChildOrder, Processes};
 
-/// A run is given back if it has waited this long for a disk that hangs, or for a guard that is late.
+/// A run is given back if it has waited this long for a disk that hangs or is full, or for a guard that is late.
 const START_LIMIT: Duration = Duration::from_secs(3);
 /// If a child comes back, the cluster has no better node. The limit then doubles, at most this many times, so that a
 /// disk that is only very slow can finish the start.
@@ -65,6 +65,9 @@ impl<P: Processes> Runner<P> {
 
     /// What may keep this node from starting runs. A download that takes long is no obstacle.
     fn obstacle(&self) -> Option<&'static str> {
+        if self.record.disk().is_full() {
+            return Some("its disk is full");
+        }
         if self.record.disk().hangs_for() >= START_LIMIT {
             return Some("its disk hangs");
         }

@@ -69,6 +69,9 @@ impl Transition<'_> {
         } else {
             let text = format!("{path} ended on {}: {}", run.node, cause.message);
             self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
+            if cause.class.is_failure() && self.cluster.follows(RULES_8) {
+                self.edit_events(self.events().len() - 1, |event| event.is_crash = true);
+            }
         }
         let class = cause.class;
         count_unready_run(self, path, &run, class);

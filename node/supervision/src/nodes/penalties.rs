@@ -30,8 +30,20 @@ impl Transition<'_> {
             setbacks: Refusal { count, at: now, why: clipped(why, MAX_WHY).into(), failing_for },
             losses: earlier.map_or(0, |earlier| earlier.losses),
             awaits_return: earlier.is_some_and(|earlier| earlier.awaits_return),
+            filler: earlier.and_then(|earlier| earlier.filler.clone()),
         };
         self.node(name).penalty = Some(Box::new(penalty));
+    }
+
+    /// Counts a trouble with the disk of a node. `filler` is the child that has filled that disk.
+    pub fn penalize_disk(&mut self, name: &NodeName, why: &str, filler: Option<Path>) {
+        self.penalize(name, why);
+        if filler.is_some()
+            && self.cluster.nodes.contains_key(name)
+            && let Some(penalty) = &mut self.node(name).penalty
+        {
+            penalty.filler = filler;
+        }
     }
 
     /// Counts the loss of a node's session as a setback.

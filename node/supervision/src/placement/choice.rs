@@ -4,6 +4,7 @@
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
 //! move, no failed start since the child last started, no penalty of the node, preferred labels, the child's penalty
 //! for failed starts there, `spread`, fewest workers of the same pool, fewest children, and the node's name.
+//! A child that has filled the disk of a node stays there, if that node qualifies.
 
 use std::cell::LazyCell;
 
@@ -40,6 +41,9 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         }
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
     }
+    if let Some(filled) = nodes.iter().find(|node| has_filled(cluster, path, node.1) && fits(node)) {
+        nodes = vec![*filled];
+    }
     if cluster.suspicion(path).is_some() {
         nodes = best_for_trial(cluster, path, process, nodes.into_iter().filter(fits).collect());
     }
@@ -61,6 +65,14 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     }
     let chosen = best.and_then(|(_, name, node)| Some((name.clone(), node.current?)));
     chosen.ok_or_else(|| "no node is up".into())
+}
+
+/// Whether the child at `path`, or one that is colocated with it, has filled the disk of a node.
+fn has_filled(cluster: &Cluster, path: &Path, node: &Node) -> bool {
+    let Some(filler) = node.penalty_at(cluster.head.now).and_then(|penalty| penalty.filler.as_ref()) else {
+        return false;
+    };
+    filler == path || colocated_by(cluster, path).is_some_and(|by| filler.is_within(&by))
 }
 
 /// The best node for a child that now runs on `here`, if moving there spreads the child and its siblings more evenly.

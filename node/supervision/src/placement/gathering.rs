@@ -86,9 +86,12 @@ impl<'a> ColocatedSet<'a> {
         Some((name.clone(), node.current?))
     }
 
-    /// The best node that is not avoided and can take all these colocated processes now.
+    /// The best node that is not avoided and can take all these colocated processes now. There is none if one of them
+    /// has filled a disk.
     pub fn healthy_destination(&self) -> Option<(NodeName, SessionId)> {
-        if self.awaits.is_some() {
+        let mut fillers =
+            self.cluster.nodes.values().filter_map(|node| node.penalty_at(self.cluster.head.now)?.filler.as_ref());
+        if self.awaits.is_some() || fillers.any(|filler| filler.is_within(&self.by)) {
             return None;
         }
         let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();

@@ -27,7 +27,7 @@ impl Transition<'_> {
         // A pool with `count = "every_node"` drops its child for a node that is down or drained, but not while that
         // child still runs or an operator keeps it stopped. The coming change may end either condition. So schedule the
         // step that adds and removes the children of such pools.
-        if self.is_on_every_node(path) && !self.is_named_after_open_node(path) {
+        if self.cluster.is_on_every_node(path) && !self.is_named_after_open_node(path) {
             self.agenda.node_changed();
         }
         let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
@@ -85,7 +85,7 @@ impl Transition<'_> {
         self.agenda.member_changed(path);
         if !self.cluster.0.members.remove(path).is_some_and(|member| member.is_spawned()) {
             self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
-        } else if self.is_on_every_node(path) {
+        } else if self.cluster.is_on_every_node(path) {
             self.agenda.add(FollowUp::MatchNodes);
         }
         self.cluster.update_refused(path);
@@ -93,12 +93,6 @@ impl Transition<'_> {
         index.removed.remove(path);
         index.siblings.forget(path);
         self.reindex(path);
-    }
-
-    /// Whether `path` is a child of a pool with `count = "every_node"`.
-    fn is_on_every_node(&self, path: &Path) -> bool {
-        let pools = &self.cluster.index.links.on_every_node;
-        !pools.is_empty() && path.parent().is_some_and(|pool| pools.contains(&pool))
     }
 
     fn is_named_after_open_node(&self, child: &Path) -> bool {
@@ -241,6 +235,12 @@ impl Transition<'_> {
 }
 
 impl Cluster {
+    /// Whether `path` is a child of a pool with `count = "every_node"`.
+    pub fn is_on_every_node(&self, path: &Path) -> bool {
+        let pools = &self.index.links.on_every_node;
+        !pools.is_empty() && path.parent().is_some_and(|pool| pools.contains(&pool))
+    }
+
     pub(crate) fn session_mut(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
         Arc::make_mut(self.nodes.get_mut(node)?).sessions.get_mut(&id)
     }

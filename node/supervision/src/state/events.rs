@@ -1,4 +1,4 @@
-//! The event log. It keeps the newest events, and also some older ones that record who made a request. Nearly every
+//! The event log. It keeps the newest events, and also older ones about requests, nodes and failures. Nearly every
 //! command adds an event, while readers hold clones of the state that share the log. So events are stored in small
 //! blocks, and adding one copies little.
 
@@ -9,20 +9,18 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::command::Event;
+use crate::command::{Event, EventKind};
 
 /// The number of recent events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
-/// Events that record who made a request are kept longer than the last [`EVENTS_KEPT`]. This is the most such older
-/// events for routine requests, which programs make in large numbers. The same number is kept again for all other
-/// requests.
-pub const AUTHORED_KEPT: usize = 1_024;
+/// The number of older events that the state keeps of each class, beyond the last [`EVENTS_KEPT`].
+pub const OLDER_KEPT: usize = 1_024;
 /// The number of events in one block. A block is stored and dropped as a whole.
 const BLOCK: usize = 16;
 
 type Block = Arc<Vec<Arc<Event>>>;
 
-/// The last [`EVENTS_KEPT`] events, and some older ones that record who made a request. The log is serialized and
+/// The last [`EVENTS_KEPT`] events, and some older ones of each class. The log is serialized and
 /// compared as a plain map from number to event.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Arc<Event>>", into = "BTreeMap<u64, Arc<Event>>")]
@@ -30,12 +28,43 @@ pub struct EventLog {
     /// The full blocks, by the number of their last event. The first one may begin with events that are no longer kept.
     full: OrdMap<u64, Block>,
     newest: Block,
-    /// The events that are older than the last [`EVENTS_KEPT`], but are kept because they record who made a request.
-    authored: OrdMap<u64, Arc<Event>>,
-    /// The numbers of the old events that are kept because they record who made a request. Index 1 has those of routine
-    /// requests, which programs make in large numbers, and index 0 has the others. Each set has its own size limit, so
-    /// that routine events cannot push out the others.
-    authored_by_class: [OrdSet<u64>; 2],
+    /// The events that are older than the last [`EVENTS_KEPT`], but are kept because they have a class.
+    older: OrdMap<u64, Arc<Event>>,
+    /// Their numbers, for each [`EventClass`].
+    older_by_class: [OrdSet<u64>; 7],
+}
+
+/// The events that are kept longer. Each class has its own limit, so that frequent events cannot push out rare ones.
+#[derive(Clone, Copy)]
+enum EventClass {
+    Request,
+    /// A request that programs make in large numbers.
+    RoutineRequest,
+    NodeChange,
+    /// A failure that waits for an operator.
+    Failure,
+    /// A schedule has skipped a time.
+    Skip,
+    /// A failure that the cluster handles, and that may repeat quickly.
+    Setback,
+    Crash,
+}
+
+impl EventClass {
+    fn of(event: &Event) -> Option<Self> {
+        use EventKind::*;
+        match event.kind {
+            _ if event.by.is_some() => Some(if event.is_routine { Self::RoutineRequest } else { Self::Request }),
+            NodeUp | NodeLeaving | NodeLeft | NodeLost | NodeDrained | NodeUndrained | NodeRemoved | LeaderElected
+            | MemberChanged | RulesRaised => Some(Self::NodeChange),
+            TreeFailed | ChildFailed | JobFailed | UpdateHalted | TreeReverted | MemberQuarantined | RulePanicked => {
+                Some(Self::Failure)
+            }
+            ScheduleDisturbed => Some(Self::Skip),
+            Escalated | WorkerSick | MessageDead | ChildUnhealthy | ChildUnreachable => Some(Self::Setback),
+            _ => event.is_crash.then_some(Self::Crash),
+        }
+    }
 }
 
 impl EventLog {
@@ -59,28 +88,37 @@ impl EventLog {
         self.since(0)
     }
 
-    /// The events from this number on, including old ones that are kept only because they record who made a request.
+    /// The events from this number on, including the older ones that are kept.
     pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         let first = number.max(self.first_number().unwrap_or(0));
         let blocks = self.full.range(first..).map(|(_, block)| block).chain([&self.newest]);
         let recent = blocks.flat_map(|block| block.iter()).filter(move |event| event.number >= first);
-        self.authored.range(number..).map(|(_, event)| event).chain(recent)
+        self.older.range(number..).map(|(_, event)| event).chain(recent)
     }
 
     /// Adds an event with a higher number than all others.
     pub fn push(&mut self, event: Arc<Event>) {
-        let leaving = self.first().filter(|first| self.count() == EVENTS_KEPT && first.by.is_some());
-        if let Some(leaving) = leaving.cloned() {
-            let class = &mut self.authored_by_class[usize::from(leaving.is_routine)];
+        let leaving = self.first().filter(|_| self.count() == EVENTS_KEPT);
+        if let Some((class, leaving)) = leaving.and_then(|event| Some((EventClass::of(event)?, event.clone()))) {
+            let class = &mut self.older_by_class[class as usize];
             class.insert(leaving.number);
-            self.authored.insert(leaving.number, leaving);
-            if class.len() > AUTHORED_KEPT
+            self.older.insert(leaving.number, leaving);
+            if class.len() > OLDER_KEPT
                 && let Some(oldest) = class.remove_min()
             {
-                self.authored.remove(&oldest);
+                self.older.remove(&oldest);
             }
         }
         self.push_and_forget(event);
+    }
+
+    /// Works like [`Self::push`], but keeps an older event only if it has an author, as version 7 of the rules requires.
+    pub(crate) fn push_keeping_requests(&mut self, event: Arc<Event>) {
+        if self.first().is_some_and(|first| first.by.is_some()) {
+            self.push(event);
+        } else {
+            self.push_and_forget(event);
+        }
     }
 
     /// Adds an event, and drops the oldest one if the log is full. Unlike [`Self::push`], this drops it even if it
@@ -116,7 +154,7 @@ impl EventLog {
 
 impl PartialEq for EventLog {
     fn eq(&self, other: &Self) -> bool {
-        (self.full.ptr_eq(&other.full) && self.newest == other.newest && self.authored == other.authored)
+        (self.full.ptr_eq(&other.full) && self.newest == other.newest && self.older == other.older)
             || self.values().rev().eq(other.values().rev())
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pando_protocol::disk::NamedContent;
 use pando_protocol::files::Checksum;
+use pando_protocol::package::Package;
 
 use crate::state::cluster::{Body, Cluster};
 
@@ -12,6 +14,21 @@ impl Cluster {
     /// children that still have an older spec. This visits every member.
     pub fn sent_files(&self) -> BTreeSet<Checksum> {
         self.kept_specs().flat_map(|spec| spec.sent_files()).chain(self.files_in_use()).collect()
+    }
+
+    /// The content of all current and kept specs, whether it was uploaded or has a URL.
+    pub fn named_content(&self) -> NamedContent {
+        let mut named = NamedContent::default();
+        let mut known = BTreeSet::new();
+        for (_, process) in self.kept_specs().flat_map(|spec| spec.children_with_files()) {
+            named.files.extend(process.files.iter().map(|file| file.checksum));
+            for package in process.all_packages().filter(|package| known.insert((package.kind as u8, &package.pieces)))
+            {
+                named.files.extend(package.pieces.iter().copied());
+                named.packages.push(Package::new(String::new(), package.kind, package.pieces.clone()));
+            }
+        }
+        named
     }
 
     /// The uploaded files that current specs and members use, without those that only a revert needs. This visits every

@@ -141,10 +141,12 @@ impl Cluster {
             stored_text,
             by: None,
             is_routine: false,
+            is_crash: false,
             facts: facts.map(Box::new),
         };
         match self.follows(RULES_7) {
-            true => self.events.push(Arc::new(event.clone())),
+            true if self.follows(RULES_8) => self.events.push(Arc::new(event.clone())),
+            true => self.events.push_keeping_requests(Arc::new(event.clone())),
             false => self.events.push_and_forget(Arc::new(event.clone())),
         }
         event

@@ -372,6 +372,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         local_restarts: _,
         mailbox,
         redirect_stderr,
+        log_size,
+        reads_problems,
         job,
         sends_to,
         on_every_node,
@@ -421,6 +423,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
     push_if(keys, known.mailbox != *mailbox, "mailbox");
     push_if(keys, known.redirect_stderr != *redirect_stderr, "redirect_stderr");
+    push_if(keys, known.log_size != *log_size, "log_size");
+    push_if(keys, known.reads_problems != *reads_problems, "reads_problems");
     push_if(keys, known.sends_to != *sends_to, "sends_to");
     if known.job != *job {
         job_keys(known, spec, keys);
@@ -457,7 +461,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // These keys take effect only when a process starts. That includes `on_disconnect`, which the guard process
         // receives only at that moment.
-        ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
+        ("command" | "env" | "cwd" | "redirect_stderr" | "reads_problems" | "on_disconnect", _) => true,
         _ if !cluster.follows(RULES_4) => true,
         // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,

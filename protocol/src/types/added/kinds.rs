@@ -5,7 +5,8 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS,
+    TOKENS, UPGRADE,
 };
 use crate::types::mail::{NewMessage, Settlement, Word};
 use crate::types::message::{Call, Change, Query};
@@ -98,6 +99,8 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
         Query::AvoidedNodes => return Some(SUSPECT_NODES),
+        Query::Problems(_) => (8, "listing problems"),
+        Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),
         Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
         Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),
@@ -121,6 +124,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
         Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
         Call::Certificate { .. } => Some(Feature { since: 7, name: "renewing the certificate of a running node" }),
+        Call::Disk { .. } => Some(DISK_USAGE),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),
         Call::Task(_) => Some(Feature { since: 7, name: "passing on the input and output of a task" }),

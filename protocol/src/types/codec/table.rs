@@ -189,6 +189,16 @@ fields! {
     451 PendingVerdict: Detail since 8, "the verdict on a node loss";
     452 WasRestored: Detail since 8, "whether a cluster was restored from a backup";
     453 WatchedLease: Detail since 8, "the lease by which node losses are judged";
+
+    // Full disks, problems and old logs: 470 to 489.
+    470 TroublePath: Detail since 8, "the child that has caused a trouble";
+    471 ReportedFiller: Detail since 8, "the child that a node blames for its full disk";
+    472 DiskFiller: Detail since 8, "the child that has filled the disk of a node";
+    473 LogSizeKey: Demand since 8, "the spec key log_size";
+    474 ReadsProblemsKey: Demand since 8, "the spec key reads_problems";
+    475 LogUntil: Detail since 8, "the time of the last log line that is asked for";
+    476 LogHidesTasks: Detail since 8, "whether the logs of tasks are left out";
+    477 EventIsCrash: Detail since 8, "whether an event reports a crash";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -248,3 +258,6 @@ pub const SUSPECT_NODES: Feature = Feature { since: 8, name: "avoiding nodes tha
 
 /// The command that skips incarnation and message numbers after the data folders were restored from a copy.
 pub const SKIPPED_NUMBERS: Feature = Feature { since: 8, name: "skipping numbers after a restore of data folders" };
+
+/// The requests about what takes the space on the disk of a node.
+pub const DISK_USAGE: Feature = Feature { since: 8, name: "showing or freeing the space on a disk" };

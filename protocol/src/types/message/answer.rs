@@ -65,6 +65,8 @@ pub enum Reply {
     Task(crate::types::task_streams::TaskReply),
     /// The certificate that a node shows, in DER.
     Certificate(Vec<u8>),
+    /// What takes the space on the disk of a node.
+    Disk(Box<crate::types::disk::DiskUsage>),
 }
 
 /// How fresh an answer is.
@@ -143,6 +145,12 @@ pub enum Found {
     Revocations(Vec<Revocation>),
     /// The nodes that get new children last, in order of name.
     AvoidedNodes(Vec<crate::types::view::AvoidedNode>),
+    /// Problems, the worst first.
+    Problems(Vec<crate::types::problem::Problem>),
+    /// The kind of the member at each path, or `None` if there is none.
+    Kinds(Vec<Option<crate::types::view::Kind>>),
+    /// The content that specs name.
+    NamedContent(crate::types::disk::NamedContent),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -34,6 +34,12 @@ pub struct LogReadOptions {
     /// Asks only this node.
     #[serde(default, with = "added::LogNode")]
     pub node: Option<NodeName>,
+    /// Leaves out lines from after this time, counted from the Unix epoch. The tail then ends at this time.
+    #[serde(default, with = "added::LogUntil")]
+    pub until: Option<Duration>,
+    /// Leaves out the logs of tasks. A node sets this for each caller who may not run tasks.
+    #[serde(default, with = "added::LogHidesTasks")]
+    pub hides_tasks: bool,
 }
 
 /// The point at which a broken stream of log lines continues.

@@ -158,4 +158,10 @@ pub enum Query {
     Revocations,
     /// The nodes that get new children last: [`Found::AvoidedNodes`].
     AvoidedNodes,
+    /// What is wrong in the cluster, or at and below a path: [`Found::Problems`].
+    Problems(Option<Path>),
+    /// Whether each of these paths is a member: [`Found::Kinds`]. Nodes ask this before they delete folders.
+    Kinds(Vec<Path>),
+    /// The content that nodes must not evict: [`Found::NamedContent`].
+    NamedContent,
 }

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::types::ids::Path;
 use crate::types::mail::{NewMessage, Payload};
+use crate::types::problem::Problem;
 use crate::types::schedule::SendTime;
 
 /// A client with which a child sends messages and waits for replies, through the node on which it runs.
@@ -141,6 +142,14 @@ impl NodeClient {
         serde_json::from_slice(reply.unwrap_or_else(|| "null".into()).bytes()).map_err(|error| {
             ErrorKind::Dead.because(format!("the message to {to} is done, but its reply has another form: {error}"))
         })
+    }
+
+    /// The name of the cluster and its problems. The spec of this child needs `reads_problems = true`.
+    pub async fn problems(&self) -> Result<(String, Vec<Problem>), SendError> {
+        match self.call(Request::Problems).await? {
+            Response::Problems { cluster, problems } => Ok((cluster, problems)),
+            _ => Err(mismatch()),
+        }
     }
 
     async fn call(&self, request: Request) -> Result<Response, SendError> {

@@ -38,6 +38,8 @@ pub enum Request {
         /// How the sender waits for the reply.
         options: AskOptions,
     },
+    /// Lists the problems of the cluster. The spec of the child needs `reads_problems`.
+    Problems,
 }
 
 /// How a sender waits for a reply.
@@ -119,6 +121,14 @@ struct MessageFields {
     expires_ms: Option<u64>,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ProblemsLine<'a> {
+    op: &'a str,
+    #[serde(rename = "ref")]
+    reference: u64,
+}
+
 /// Only the field `ref` of a line.
 #[derive(Deserialize)]
 struct ReferenceField {
@@ -147,7 +157,12 @@ impl Request {
             timeout_ms: None,
             fail_fast: None,
         };
+        let mut bytes = Vec::new();
         let line = match self {
+            Self::Problems => {
+                write_line(&ProblemsLine { op: "problems", reference }, &mut bytes);
+                return Ok(bytes);
+            }
             Self::Send { to, messages, when } => RequestLine {
                 messages: Some(convert_each(messages, MessageFields::encode)?),
                 delay_ms: if let Some(SendTime::After(delay)) = when { Some(millis(delay)) } else { None },
@@ -161,7 +176,6 @@ impl Request {
                 ..empty(RequestKind::Ask, to)
             },
         };
-        let mut bytes = Vec::new();
         write_line(&line, &mut bytes);
         Ok(bytes)
     }
@@ -170,8 +184,10 @@ impl Request {
     /// field can be read, so that the node can say which request it refuses.
     pub fn parse(line: &[u8]) -> Result<(u64, Self), (Option<u64>, SendError)> {
         let line = without_bom(line);
-        Self::parse_whole(line)
-            .map_err(|error| (serde_json::from_slice::<ReferenceField>(line).ok().map(|field| field.reference), error))
+        Self::parse_whole(line).or_else(|error| match serde_json::from_slice(line) {
+            Ok(ProblemsLine { op: "problems", reference }) => Ok((reference, Self::Problems)),
+            _ => Err((serde_json::from_slice::<ReferenceField>(line).ok().map(|field| field.reference), error)),
+        })
     }
 
     fn parse_whole(line: &[u8]) -> Result<(u64, Self), SendError> {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ErrorKind, SendError, encode_bytes, write_line};
 use crate::types::mail::{Duplicates, Payload};
+use crate::types::problem::Problem;
 
 /// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,13 @@ pub enum Response {
     },
     /// The request has failed.
     Error(SendError),
+    /// What is wrong in the cluster.
+    Problems {
+        /// The name of the cluster.
+        cluster: String,
+        /// The problems, the worst first.
+        problems: Vec<Problem>,
+    },
 }
 
 /// What became of the messages of one request.
@@ -66,6 +74,12 @@ enum ResponseLine {
         kind: ErrorKind,
         error: String,
     },
+    Problems {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        cluster: String,
+        problems: Vec<Problem>,
+    },
 }
 
 /// The JSON form of [`Duplicates`], which counts duplicate messages by their state. That type cannot be used directly,
@@ -94,6 +108,7 @@ impl Response {
                 let (reply, reply_base64) = reply.as_ref().map(encode_bytes).unwrap_or_default();
                 ResponseLine::Reply { reference, id, reply, reply_base64 }
             }
+            Self::Problems { cluster, problems } => ResponseLine::Problems { reference, cluster, problems },
             Self::Error(SendError { kind, text }) => ResponseLine::Error { reference, kind, error: text },
         };
         write_line(&line, to);
@@ -116,6 +131,9 @@ impl Response {
             ResponseLine::Reply { reference, id, reply, reply_base64 } => {
                 let binary = reply_base64.as_deref().map(Payload::from_base64).transpose()?;
                 (reference, Self::Reply { id, reply: reply.map(|text| text.into_bytes().into()).or(binary) })
+            }
+            ResponseLine::Problems { reference, cluster, problems } => {
+                (reference, Self::Problems { cluster, problems })
             }
             ResponseLine::Error { reference, kind, error } => (reference, Self::Error(kind.because(error))),
         })

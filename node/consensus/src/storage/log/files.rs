@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use pando_node_host::disk::room;
 use pando_supervision::Command;
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::codeq::Span;
 
 use super::{Cut, FileExtent, LogExtent, LogOptions, next_index, not_understood};
 use crate::storage::error::StorageError;
@@ -23,8 +25,6 @@ use crate::types::Entry;
 pub(super) struct LogFiles {
     log: RaftLog<Records>,
     folder: PathBuf,
-    /// Why a write has failed. No further write is tried.
-    failed: Option<io::Error>,
 }
 
 /// The vote of a log, and the ids of its last purged, last committed and last entry.
@@ -37,7 +37,7 @@ pub(super) struct LogPositions {
 }
 
 /// A change of the log.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum LogChange {
     /// Changes nothing, and only causes a sync.
     None,
@@ -58,10 +58,15 @@ impl LogFiles {
             forget_cached(&file).map_err(StorageError::io("sync", &file))?;
         }
         let before = damage::sizes(folder)?;
-        let log =
-            RaftLog::open(Arc::new(configuration(folder, options)?)).map_err(|e| damage::why_refused(folder, e))?;
+        let config = Arc::new(configuration(folder, options)?);
+        let log = match RaftLog::open(config.clone()) {
+            // After it has cut a record off, raft-log begins a new file. The second try finds a whole log, and writes nothing.
+            Err(error) if room::is_lacking(&error) => RaftLog::open(config),
+            opened => opened,
+        };
+        let log = log.map_err(|error| damage::why_refused(folder, error))?;
         let cuts = damage::cut_off(before)?;
-        let files = Self { log, folder: folder.into(), failed: None };
+        let files = Self { log, folder: folder.into() };
         files.sync_newest()?;
         files.ensure_contiguous()?;
         files.ensure_known_format()?;
@@ -104,42 +109,27 @@ impl LogFiles {
         Ok(entries)
     }
 
-    /// Writes a commit index and a change, and asks raft-log's flush thread to sync them. That thread then calls the
-    /// callback `flushed`.
-    ///
-    /// If this write fails before it reaches that thread, or if an earlier write has failed, `flushed` is dropped.
-    /// Dropping it calls it with `None`.
-    pub(super) fn write(&mut self, committed: Option<StoredLogId>, change: LogChange, flushed: Flushed) {
-        if self.failed.is_none()
-            && let Err(error) = self.change(committed, change).and_then(|()| self.log.flush(true, Some(flushed)))
-        {
-            self.fail(error);
-        }
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
     }
 
-    /// The error for a failed write, with the folder in its message. `reported` is the error that the flush thread has
-    /// reported for this write.
-    pub(super) fn failure(&mut self, reported: Option<io::Error>) -> io::Error {
-        let first = self.fail(reported.unwrap_or_else(|| io::Error::other("the write was given up")));
-        let copy = io::Error::new(first.kind(), first.to_string());
-        if first.kind() == io::ErrorKind::InvalidInput && !damage::is_from_the_system(first) {
-            return self.contradiction(format!("a change by Raft does not fit its records ({copy})")).into();
-        }
-        StorageError::io("write the log in", &self.folder)(copy).into()
+    /// The position after the last record, in bytes since the log was created.
+    pub(super) fn end(&mut self) -> io::Result<u64> {
+        Ok(self.log.append([])?.end().0)
     }
 
-    /// Records that a write has failed, and returns the error of the first failed write.
-    ///
-    /// A disk error ends raft-log's flush thread, and later calls only report that this thread is gone, which hides the
-    /// cause. So unless `error` comes from the operating system, this records the error that ended the thread instead.
-    fn fail(&mut self, error: io::Error) -> &io::Error {
-        self.failed.get_or_insert_with(|| match damage::is_from_the_system(&error) {
-            true => error,
-            false => self.log.wait_worker_idle().err().unwrap_or(error),
-        })
+    /// Asks raft-log's flush thread to write and sync all changes. That thread then calls `flushed`.
+    pub(super) fn flush(&mut self, flushed: Flushed) -> io::Result<()> {
+        self.log.flush(true, Some(flushed))
     }
 
-    fn change(&mut self, committed: Option<StoredLogId>, change: LogChange) -> io::Result<()> {
+    /// Waits until the flush thread has nothing to do. Returns the error that has ended it, if there is one.
+    pub(super) fn settle(&self) -> io::Result<()> {
+        self.log.wait_worker_idle()
+    }
+
+    /// Adds a commit index and a change, for the next [`Self::flush`].
+    pub(super) fn change(&mut self, committed: Option<StoredLogId>, change: LogChange) -> io::Result<()> {
         if let Some(committed) = committed {
             self.log.commit(committed)?;
         }

@@ -1,16 +1,19 @@
 //! The thread `pando-storage`, which owns the files of the log and works through a queue.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use pando_node_host::disk::{Disk, DiskOperation};
+use pando_node_host::disk::{Disk, DiskOperation, room};
 use pando_node_host::simulated::{self, Simulator, Work};
 use raft_log::Callback;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
+use super::LogOptions;
 use super::files::{LogChange, LogFiles};
+use super::open_log::{LogWrite, OpenLog};
 use crate::storage::format::StoredLogId;
 use crate::storage::wal::Flushed;
 
@@ -21,14 +24,17 @@ pub(super) struct StorageThread {
     /// queued appends, and every other job is small or has a caller that waits for it.
     jobs: UnboundedSender<StorageJob>,
     thread: Option<JoinHandle<()>>,
-    files: Arc<Mutex<LogFiles>>,
+    log: Arc<Mutex<OpenLog>>,
+    /// Ends a wait for room, which the queue cannot do.
+    is_closing: Arc<AtomicBool>,
     syncs: Arc<Mutex<Syncs>>,
 }
 
 enum StorageJob {
-    Do(Box<dyn FnOnce(&mut LogFiles) + Send>),
-    /// A new commit index and a change.
-    Write(Option<StoredLogId>, LogChange, Flushed),
+    Do(Box<dyn FnOnce(&OpenLog) + Send>),
+    Write(LogWrite),
+    /// A write has failed.
+    Recover,
     Close,
 }
 
@@ -42,28 +48,33 @@ struct Syncs {
 
 impl StorageThread {
     #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
-    pub(super) fn start(files: LogFiles) -> io::Result<Self> {
-        let (jobs, queue) = unbounded_channel();
-        let files = Arc::new(Mutex::new(files));
-        let shared = files.clone();
+    pub(super) fn start(files: LogFiles, options: LogOptions) -> io::Result<Self> {
+        let (jobs, queue) = unbounded_channel::<StorageJob>();
+        let is_simulated = simulated::simulator().is_some();
+        // A simulation waits for each write, and no other thread may wake its tasks.
+        let waker = (!is_simulated).then(|| jobs.clone());
+        let wake = Arc::new(move || waker.iter().for_each(|jobs| _ = jobs.send(StorageJob::Recover)));
+        let log = Arc::new(Mutex::new(OpenLog::new(files, options, wake)?));
+        let is_closing = Arc::new(AtomicBool::new(false));
+        let (shared, closing) = (log.clone(), is_closing.clone());
         let mut thread = None;
         match simulated::simulator() {
             Some(simulator) => drop(tokio::spawn(simulate(simulator, shared, queue))),
             None => {
                 let builder = std::thread::Builder::new().name("pando-storage".into());
-                thread = Some(builder.spawn(move || work(&shared, queue))?);
+                thread = Some(builder.spawn(move || work(&shared, &closing, queue))?);
             }
         }
-        Ok(Self { jobs, thread, files, syncs: Arc::default() })
+        Ok(Self { jobs, thread, log, is_closing, syncs: Arc::default() })
     }
 
     /// Direct access to the files, for the start of a node. This blocks while the thread works on them.
-    pub(super) fn files(&self) -> MutexGuard<'_, LogFiles> {
-        lock(&self.files)
+    pub(super) fn log(&self) -> MutexGuard<'_, OpenLog> {
+        lock(&self.log)
     }
 
     /// Queues a closure to run on the storage thread. The closure is dropped if that thread has panicked.
-    pub(super) fn queue(&self, step: impl FnOnce(&mut LogFiles) + Send + 'static) {
+    pub(super) fn queue(&self, step: impl FnOnce(&OpenLog) + Send + 'static) {
         _ = self.jobs.send(StorageJob::Do(Box::new(step)));
     }
 
@@ -74,10 +85,10 @@ impl StorageThread {
         step: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F> {
         let (reply, result) = oneshot::channel();
-        self.queue(move |files| {
+        self.queue(move |log| {
             // Skip the closure if nobody waits for its result any more. Raft abandons many reads while the disk hangs.
             if !reply.is_closed() {
-                _ = reply.send(step(files));
+                _ = reply.send(log.files().and_then(step));
             }
         });
         async { result.await.map_err(|_| ended())? }
@@ -92,28 +103,19 @@ impl StorageThread {
         answer: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
         let syncs = self.syncs.clone();
-        let disk = disk.clone();
-        let jobs = self.jobs.clone();
-        count(&syncs, &disk, true);
+        let timed = disk.clone();
+        count(&syncs, disk, true);
         let answer = Flushed::new(move |result| {
-            count(&syncs, &disk, false);
+            count(&syncs, &timed, false);
             answer(result.unwrap_or_else(|| Err(ended())));
         });
-        let flushed = Flushed::new(move |result| match result {
-            Some(Ok(())) => answer.send(Ok(())),
-            // The write has failed. Queue a job that looks up the cause and passes it to `answer`. This callback may
-            // run on raft-log's flush thread, but the lookup must run on the thread that owns the log files.
-            failed => {
-                let explain = move |files: &mut LogFiles| answer.send(Err(files.failure(failed.and_then(Result::err))));
-                _ = jobs.send(StorageJob::Do(Box::new(explain)));
-            }
-        });
-        _ = self.jobs.send(StorageJob::Write(committed, change, flushed));
+        _ = self.jobs.send(StorageJob::Write(LogWrite { committed, change, disk: disk.clone(), answer }));
     }
 }
 
 impl Drop for StorageThread {
     fn drop(&mut self) {
+        self.is_closing.store(true, Ordering::Relaxed);
         _ = self.jobs.send(StorageJob::Close);
         _ = self.thread.take().map(JoinHandle::join);
     }
@@ -124,41 +126,59 @@ pub(super) fn ended() -> io::Error {
     io::Error::other("the thread that writes the log has ended, which is a bug: start the node again")
 }
 
-fn lock(files: &Mutex<LogFiles>) -> MutexGuard<'_, LogFiles> {
-    files.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(log: &Mutex<OpenLog>) -> MutexGuard<'_, OpenLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn work(files: &Mutex<LogFiles>, mut queue: UnboundedReceiver<StorageJob>) {
+#[expect(clippy::disallowed_methods, reason = "on the storage thread")]
+fn work(log: &Mutex<OpenLog>, is_closing: &AtomicBool, mut queue: UnboundedReceiver<StorageJob>) {
     loop {
         match queue.blocking_recv() {
-            Some(StorageJob::Do(step)) => step(&mut lock(files)),
-            Some(StorageJob::Write(committed, change, flushed)) => lock(files).write(committed, change, flushed),
+            Some(StorageJob::Do(step)) => step(&lock(log)),
+            Some(StorageJob::Write(write)) => lock(log).write(write),
+            Some(StorageJob::Recover) => {}
             Some(StorageJob::Close) | None => return,
+        }
+        while !lock(log).recover() {
+            if is_closing.load(Ordering::Relaxed) {
+                return;
+            }
+            std::thread::sleep(room::RETRY_EVERY);
         }
     }
 }
 
 /// Does the work of the storage thread in a simulation. A change reaches the files only when its simulated sync ends,
 /// so a simulated crash loses all unsynced changes.
-async fn simulate(simulator: &dyn Simulator, files: Arc<Mutex<LogFiles>>, mut queue: UnboundedReceiver<StorageJob>) {
+async fn simulate(simulator: &dyn Simulator, log: Arc<Mutex<OpenLog>>, mut queue: UnboundedReceiver<StorageJob>) {
     let mut jobs = Vec::new();
     while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
         let writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));
         simulator.wait(if writes { Work::Write } else { Work::Read }).await;
         for job in jobs.drain(..) {
             match job {
-                StorageJob::Do(step) => step(&mut lock(&files)),
-                StorageJob::Write(committed, change, flushed) => {
-                    // Wait for the sync here, and then call `flushed` from this task. raft-log would call it from its
-                    // own thread, which does not follow the simulated time.
-                    let (reply, result) = std::sync::mpsc::channel();
-                    lock(&files).write(committed, change, Flushed::new(move |result| _ = reply.send(result)));
-                    if let Ok(Some(result)) = result.recv() {
-                        flushed.send(result);
-                    }
-                }
+                StorageJob::Do(step) => step(&lock(&log)),
+                StorageJob::Write(write) => simulate_write(&log, write).await,
+                StorageJob::Recover => {}
                 StorageJob::Close => return,
             }
+        }
+    }
+}
+
+/// Waits for the sync, and then answers from this task. raft-log would answer from its own thread, which does not
+/// follow the simulated time.
+async fn simulate_write(log: &Mutex<OpenLog>, mut write: LogWrite) {
+    let (reply, result) = std::sync::mpsc::channel();
+    let answer = std::mem::replace(&mut write.answer, Flushed::new(move |result| _ = reply.send(result)));
+    lock(log).write(write);
+    loop {
+        _ = lock(log).files().and_then(LogFiles::settle);
+        if let Ok(Some(result)) = result.try_recv() {
+            return answer.send(result);
+        }
+        if !lock(log).recover() {
+            tokio::time::sleep(room::RETRY_EVERY).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use pando_node_host::disk::folder;
+use pando_node_host::disk::{folder, room};
 use pando_node_host::threads::DropOnDiskThread;
 use pando_supervision::Cluster;
 use pando_supervision::parts::parts;
@@ -197,6 +197,7 @@ impl Unfinished {
 
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        room::ensure_for_snapshot(&self.file, bytes.len() as u64)?;
         let written = self.file.write(bytes)?;
         self.unsynced += written;
         if self.unsynced >= SYNC_EVERY {

@@ -5,6 +5,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::json::{ClusterJson, ClusterStatusJson, MemberJson, StatusJson, weakest};
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
+use pando_protocol::problem::Problem;
 use pando_protocol::session::Build;
 use pando_protocol::view::{AvoidedNode, NodeRow};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use crate::http::problem::malformed;
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()
         .routes(routes!(get_status))
+        .routes(routes!(list_problems))
         .routes(routes!(get_cluster))
         .routes(routes!(transfer_leadership))
         .routes(routes!(list_nodes))
@@ -49,9 +51,23 @@ async fn get_status(request: ApiRequest) -> ApiResult {
         Ok((Found::Troubles(troubles), _)) => troubles,
         _ => Vec::new(),
     };
-    let cluster = ClusterJson::from(cluster).with_troubles(troubles);
+    let mut cluster = ClusterJson::from(cluster).with_troubles(troubles);
+    if let Ok((Found::Problems(problems), _)) = request.read(Query::Problems(None)).await {
+        cluster.problems = Some(problems);
+    }
     let status = StatusJson { cluster, nodes, trees, view: weakest([first, second, third]) };
     request.show(&status, &status.view)
+}
+
+/// Lists what is wrong, the worst first. A token for a path gets the problems at and below that path.
+#[utoipa::path(
+    get, path = "/v1/problems", tag = "cluster",
+    params(StaleParams),
+    responses((status = 200, body = Vec<Problem>))
+)]
+async fn list_problems(request: ApiRequest) -> ApiResult {
+    let (problems, view) = read!(request, Query::Problems, Problems, at None);
+    request.show(&problems, &view)
 }
 
 /// Shows the leader, the voters and the builds, like `pando cluster status`.

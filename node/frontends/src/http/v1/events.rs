@@ -72,7 +72,7 @@ async fn list_events(request: ApiRequest) -> ApiResult {
         }
     }
     let rows: Vec<_> = rows.into_iter().map(EventJson::from).collect();
-    // Of the events before the newest ones, only those with an author are left.
+    // Of the events before the newest ones, only some are left.
     let gaps = if cursor.after + (EVENTS_KEPT as u64) < cursor.latest { "&skip_gaps=true" } else { "" };
     Ok(request.linked(request.json(&rows)?, Some(format!("{}{gaps}", cursor.after))))
 }

@@ -39,6 +39,8 @@ struct LogParams {
     tail: Option<u32>,
     /// Only lines since this time: an age such as `10m`, or a time such as `2026-12-24T14:30:00Z`.
     since: Option<String>,
+    /// Only lines up to this time, at which `tail` then ends. It cannot be combined with `follow`.
+    until: Option<String>,
 }
 
 /// One line of a stream of logs.
@@ -68,8 +70,10 @@ enum LogItemJson {
     responses((status = 200, content((LogItemJson = "application/x-ndjson"), (String = "text/event-stream"))))
 )]
 pub async fn read_logs(request: ApiRequest) -> ApiResult {
-    let (LogParams { follow, tail, since }, path) = (request.params()?, request.path()?);
+    let (LogParams { follow, tail, since, until }, path) = (request.params()?, request.path()?);
     let mut call = LogRequest::below(path.clone(), tail, follow, parsed(since.as_deref(), timestamp::since)?);
+    call.options.until = parsed(until.as_deref(), timestamp::since)?;
+    timestamp::check_span(call.options.since, call.options.until, follow).map_err(malformed)?;
     call.options.resume = request.header("last-event-id")?.filter(|id| !id.is_empty()).map(position_of).transpose()?;
     let wants_events = request.header("accept")?.is_some_and(|kinds| kinds.to_ascii_lowercase().contains(EVENT_STREAM));
     let progress = wants_events.then(|| LogProgress::new(call.clone(), Duration::from_millis(human::now())));

@@ -3,12 +3,12 @@
 
 use std::borrow::Cow;
 
+use pando_node_api::problems::letter_errors::{error_of, group_of};
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Letters};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::{self, DeadLetter, MOVED_AT_ONCE};
 
-use crate::web::letter_errors::{error_of, group_of};
 use crate::web::pages::PageVisit;
 
 /// The parameters that select dead letters.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use pando_node_api::problems::letter_errors::{error_of, group_of};
 use pando_protocol::mail::{DeathKind, MailboxRow};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::DeadLetter;
 
 use super::{PageVisit, keys, message};
 use crate::web::action::{PageAction, letters};
-use crate::web::letter_errors::{error_of, group_of};
 use crate::web::plots::clock;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{

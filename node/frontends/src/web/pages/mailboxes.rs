@@ -1,6 +1,8 @@
 //! The list of mailboxes, and the page of one.
 
 use maud::{Markup, html};
+use pando_node_api::problems::letter_errors::error_of_attempt;
+use pando_node_api::problems::{backlog, blockage};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
@@ -8,8 +10,7 @@ use pando_supervision::mail::report::{self, Page};
 use super::{PageContent, PageVisit, dead_letters, keys, message, scheduled, trends};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
-use crate::web::backlog;
-use crate::web::problems::blockage;
+use crate::web::problems;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PageTone, ago, badge, card, choice, excerpt, figure, filter, member_link, node_link, number, paged, sentence,
@@ -75,9 +76,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if !row.closed { div.buttons { (toggle(path.clone()).button(visit)) } }
         }
         @if let Some(why) = &row.blocked { p.banner.warning { strong { "Nothing is delivered: " } (sentence(why)) } }
-        @if let Some(backlog) = backlog::find(&visit.survey.cluster, row).filter(|_| blockage(row).is_none()) {
-            p.banner.warning { strong { (backlog.size) } " " (backlog.outlook) }
-        }
+        (problems::banners(path.as_str(), visit))
         div.figures {
             (figure("Waiting", number(row.waiting), ""))
             @if row.oldest_ms.is_some() { (figure("Oldest", oldest(row, visit), "")) }
@@ -105,7 +104,12 @@ fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, &'static str) {
         _ if blockage(row).is_some() => (PageTone::Warning, "blocked"),
         _ if backlog::find(&visit.survey.cluster, row).is_some() => (PageTone::Warning, "backlog"),
         MailboxRow { dead: 1.., .. } => (PageTone::Warning, "dead letters"),
-        _ => (PageTone::Good, "healthy"),
+        _ => visit
+            .survey
+            .problems()
+            .worst
+            .get(&row.path)
+            .map_or((PageTone::Good, "healthy"), |(tone, _)| (*tone, "has a problem")),
     }
 }
 
@@ -120,6 +124,9 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
         let (link, payload) =
             (message::link(&row.path, message.number, &message.id), html! { samp { (excerpt(&message.payload)) } });
         let key = keys::link_of(&row.path, &message.headers);
+        let stored = visit.survey.cluster.mailbox(&row.path).and_then(|mailbox| mailbox.messages.get(message.number));
+        let error = stored.and_then(|stored| error_of_attempt(stored.failure_record.as_ref()?.attempts.last()?));
+        let payload = html! { (payload) @if let Some(error) = error { br; "Last error: " samp { (excerpt(error)) } } };
         (
             message.number.to_string(),
             [link, key, ago(message.enqueued), html! { (variant_name(message.state)) }, payload],

@@ -1,6 +1,7 @@
 //! The page of one message or dead letter, with its attempts.
 
 use maud::{Markup, html};
+use pando_node_api::problems::letter_errors::main_line;
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown};
@@ -11,7 +12,6 @@ use pando_supervision::mail::report;
 use super::{PageContent, PageVisit, keys, scheduled};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
-use crate::web::letter_errors::main_line;
 use crate::web::widgets::{
     PageTone, ago, badge, card, counted, excerpt, member_link, output, sentence, shortened, size, variant_name,
 };

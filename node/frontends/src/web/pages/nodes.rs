@@ -69,6 +69,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let avoided = pando_supervision::report::avoided_nodes(&visit.survey.cluster);
     let avoided = avoided.into_iter().find(|avoided| avoided.node == row.name);
     let details = html! {
+        (crate::web::problems::banners(row.name.as_str(), visit))
         dl.facts {
             dt { "Address" } dd { (row.address) }
             @if let Some(pid) = row.pid { dt { "Process id" } dd { (pid) } }

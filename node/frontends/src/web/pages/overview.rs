@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use pando_protocol::view::{NodeState, TreeRow};
 
 use super::{PageContent, PageVisit, events, trees};
-use crate::web::problems::{ClusterProblem, ProblemList};
+use crate::web::problems::{ProblemCard, ProblemList};
 use crate::web::widgets::{PageTone, badge, card, counted, figure, member_link, number, output, sentence, table, when};
 
 const TREES_SHOWN: usize = 10;
@@ -12,7 +12,8 @@ const STDERR_LINES: usize = 4;
 
 pub fn page(visit: &PageVisit) -> PageContent {
     let survey = &visit.survey;
-    let ProblemList { count, first, .. } = survey.problems();
+    let ProblemList { all, first, .. } = survey.problems();
+    let count = all.len();
     let (urgent, intended) = first.split_at(first.partition_point(|problem| problem.tone < PageTone::Quiet));
     let mut roots: Vec<&TreeRow> = survey.rows().iter().filter(|row| row.path.depth() == survey.top()).collect();
     roots.sort_by_key(|row| trees::tone(row, visit));
@@ -24,13 +25,13 @@ pub fn page(visit: &PageVisit) -> PageContent {
     let body = html! {
         div class={ "hero " (urgent.first().map_or(PageTone::Good, |worst| worst.tone).class()) } {
             h1 aria-live="polite" {
-                @if *count == 0 { "Everything is fine" }
-                @else { (counted(*count, "problem needs", "problems need")) " attention" }
+                @if count == 0 { "Everything is fine" }
+                @else { (counted(count, "problem needs", "problems need")) " attention" }
             }
         }
         (totals(&roots, visit))
         @if !urgent.is_empty() { div #problems .card { @for problem in urgent { (entry(problem, visit)) } } }
-        @if *count > urgent.len() {
+        @if count > urgent.len() {
             p {
                 (counted(count - urgent.len(), "more problem is", "more problems are")) " not shown. See "
                 a href="./trees?show=problems" { "trees" } ", " a href="./mailboxes" { "mailboxes" }
@@ -60,8 +61,8 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
     }
 }
 
-fn entry(problem: &ClusterProblem, visit: &PageVisit) -> Markup {
-    let ClusterProblem { tone, label, title, address, facts, since, stderr, action } = problem;
+fn entry(problem: &ProblemCard, visit: &PageVisit) -> Markup {
+    let ProblemCard { tone, label, title, address, facts, since, stderr, action } = problem;
     let lines: Vec<&str> = stderr.lines().collect();
     html! {
         article class={ "problem " (tone.class()) } data-key={ (address) " " (label) } {

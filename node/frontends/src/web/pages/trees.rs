@@ -8,7 +8,6 @@ use pando_protocol::view::{Kind, State, TreeRow};
 
 use super::{PageContent, PageVisit};
 use crate::web::address::PageAddress;
-use crate::web::problems::has_problem;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PAGE_ROWS, PageTone, badge, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since,
@@ -31,7 +30,9 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     let is_filtered = !text.is_empty() || only_problems;
     rows.retain(|row| {
         row.path.as_str().contains(&text)
-            && (!only_problems || has_problem(&visit.survey.cluster, row) || worse_below(row, visit).is_some())
+            && (!only_problems
+                || PageTone::of_verdict(row.verdict) < PageTone::Quiet
+                || worse_below(row, visit).is_some())
     });
     let usage = |row| live(row, visit).and_then(|live| live.usage);
     sorting::sort(address, &mut rows, |row, column| match column {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use pando_protocol::added;
+use pando_protocol::ids::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{Node, Refusal};
@@ -18,6 +20,9 @@ pub struct NodePenalty {
     pub losses: u32,
     /// Whether the node is lost and has not returned yet. The penalty then begins to decay only at its return.
     pub awaits_return: bool,
+    /// The child that has filled the disk of the node. It stays there, so that it fills no second disk.
+    #[serde(default, with = "added::DiskFiller")]
+    pub filler: Option<Path>,
 }
 
 impl Refusal {

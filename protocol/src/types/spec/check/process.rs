@@ -7,6 +7,9 @@ use crate::types::ids::Path;
 use crate::types::spec::files::MAX_TREE_FILES;
 use crate::types::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
 
+/// Each file of a log must hold the longest line, and a search by time may have to read the whole log.
+const LOG_SIZES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 30;
+
 /// The most paths in `sends_to`. The target of each message that the child sends is compared with all of them.
 const MAX_SENDS_TO: usize = 100;
 /// The most files in a child's `env_file`. The node reads all of them at each start of the child.
@@ -60,6 +63,9 @@ impl Check {
             let what =
                 format!("at most {MAX_SENDS_TO} paths are allowed: name a supervisor above the mailboxes instead");
             self.refuse(at, "sends_to", what);
+        }
+        if spec.log_size.is_some_and(|bytes| !LOG_SIZES.contains(&bytes)) {
+            self.refuse(at, "log_size", "a child keeps from 64KiB to 1GiB of log");
         }
         if spec.slots == 0 {
             self.refuse(at, "slots", "a child takes at least 1 slot");

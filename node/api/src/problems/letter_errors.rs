@@ -1,7 +1,7 @@
 //! Extracts the error of a dead letter from its worker's output, and groups the letters that have the same error.
 
 use pando_protocol::mail::{AttemptEnd, DeathKind};
-use pando_supervision::mail::DeadLetter;
+use pando_supervision::mail::{Attempt, DeadLetter};
 
 /// A group is decided by this many bytes of an error.
 const COMPARED: usize = 200;
@@ -10,11 +10,15 @@ const COMPARED: usize = 200;
 pub fn error_of(letter: &DeadLetter) -> &str {
     let last = letter.failure_record.attempts.iter().rev().find(|attempt| attempt.how != AttemptEnd::Returned);
     let last = last.filter(|_| matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected));
-    let found = last.and_then(|attempt| match attempt.how {
+    last.and_then(|attempt| error_of_attempt(attempt)).unwrap_or(&letter.why)
+}
+
+/// One line that says why an attempt failed.
+pub fn error_of_attempt(attempt: &Attempt) -> Option<&str> {
+    match attempt.how {
         AttemptEnd::Crashed => main_line(&attempt.stderr).or_else(|| main_line(&attempt.why)),
         _ => main_line(&attempt.why),
-    });
-    found.unwrap_or(&letter.why)
+    }
 }
 
 /// Python, Java, Node.js and Rust indent the frames of a trace. The last other line is the error, or a known remark.

@@ -7,8 +7,6 @@ use pando_protocol::mail::MailboxRow;
 use pando_supervision::Cluster;
 use pando_supervision::mail::State;
 
-use super::widgets::{counted, number};
-
 /// A shorter wait is never a problem, because the rates cover one minute.
 const HARMLESS_WAIT: Duration = Duration::from_secs(60);
 /// It is a problem if a message has waited this long, or if the mailbox needs longer to become empty.
@@ -20,7 +18,9 @@ const MOST_SKIPPED: usize = 10_000;
 pub struct Backlog {
     /// When the oldest of them was sent, in milliseconds since the Unix epoch.
     pub since: u64,
+    /// How many wait, as a sentence.
     pub size: String,
+    /// What happens at the present rates, in two sentences.
     pub outlook: String,
 }
 
@@ -34,7 +34,7 @@ pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
         messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
     let (age, due) = (cluster.head.now.saturating_sub(oldest.content.at), row.waiting.saturating_sub(row.delayed));
     let outlook = outlook(age, due, row.enqueued_per_minute, row.done_per_minute)?;
-    let size = format!("{}, the oldest for {}.", counted(due, "message waits", "messages wait"), human::duration(age));
+    let size = format!("The oldest of {} has waited for {}.", human::count(due, "message"), human::duration(age));
     Some(Backlog { since: human::now().saturating_sub(age.as_millis() as u64), size, outlook })
 }
 
@@ -44,7 +44,7 @@ fn outlook(age: Duration, due: u64, sent: u64, done: u64) -> Option<String> {
     if age < HARMLESS_WAIT || (age < TOO_LONG && needs.is_some_and(|needs| needs <= TOO_LONG)) {
         return None;
     }
-    let rates = format!("In the last minute, {} came in and {} done.", number(sent), counted(done, "was", "were"));
+    let rates = format!("In the last minute, {sent} came in and the workers finished {done}.");
     let without_new = (due * 60).checked_div(done).map(|seconds| human::duration(Duration::from_secs(seconds)));
     let trend = if sent > done { "grows" } else { "does not shrink" };
     Some(match (needs, without_new) {

@@ -1,0 +1,167 @@
+//! Decides when a problem is announced, and when its end is.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pando_protocol::problem::{NO_LEADER, Problem, TOO_MANY};
+use serde::Serialize;
+use tokio::time::Instant;
+
+/// A problem has ended if it was not listed for this long, or for `--after` if that is shorter. A new leader needs some
+/// seconds to notice what the last one knew.
+const ENDED_AFTER: Duration = Duration::from_secs(15);
+
+/// What a call says about its problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoticeState {
+    Open,
+    Ended,
+}
+
+/// The problems that this process has seen. It stores nothing, so no later process can announce an old one.
+pub struct Announcer {
+    after: Duration,
+    ended_after: Duration,
+    watched: BTreeMap<String, Watched>,
+    has_seen_list: bool,
+}
+
+#[derive(Default)]
+struct Watched {
+    /// Since when the problem has been listed with news.
+    unannounced_since: Option<Instant>,
+    missing_since: Option<Instant>,
+    /// The problem as it was announced last.
+    announced: Option<Problem>,
+}
+
+impl Announcer {
+    pub fn new(after: Duration) -> Self {
+        Self { after, ended_after: ENDED_AFTER.min(after), watched: BTreeMap::new(), has_seen_list: false }
+    }
+
+    /// Lets the next review announce ends at once, because the process that follows this one cannot know them.
+    pub fn hurry(&mut self) {
+        self.ended_after = Duration::ZERO;
+    }
+
+    /// Takes the present list, and returns the calls that are due. `wall` is in milliseconds since the Unix epoch.
+    pub fn review(&mut self, mut problems: Vec<Problem>, now: Instant, wall: u64) -> Vec<(NoticeState, Problem)> {
+        let severity_of = |kind| problems.iter().find(|problem| problem.kind == kind).map(|problem| problem.severity);
+        let (has_leader, cut_from) = (severity_of(NO_LEADER).is_none(), severity_of(TOO_MANY));
+        // Without a leader, the rest of the list may be long past.
+        problems.retain(|problem| has_leader || problem.kind == NO_LEADER);
+        // An earlier process may have announced the problems of the first list, so their ends must not get lost.
+        let is_first = has_leader && !std::mem::replace(&mut self.has_seen_list, true);
+        let mut missing = std::mem::take(&mut self.watched);
+        let mut calls = Vec::new();
+        for problem in problems {
+            let watched =
+                self.watched.entry(problem.id.clone()).or_insert(missing.remove(&problem.id).unwrap_or_default());
+            let is_old = is_first && Duration::from_millis(wall.saturating_sub(problem.since)) >= self.after;
+            if watched.is_due(&problem, now, if is_old { Duration::ZERO } else { self.after }) {
+                calls.push((NoticeState::Open, problem));
+            }
+        }
+        for (id, mut watched) in missing {
+            let is_left_out = cut_from
+                .zip(watched.announced.as_ref())
+                .is_some_and(|(cut_from, problem)| problem.severity >= cut_from && problem.path().is_some());
+            if has_leader && !is_left_out {
+                let missing_for = now - *watched.missing_since.get_or_insert(now);
+                if watched.announced.is_none() || missing_for >= self.ended_after {
+                    calls.extend(watched.announced.map(|problem| (NoticeState::Ended, problem)));
+                    continue;
+                }
+            }
+            self.watched.insert(id, watched);
+        }
+        calls
+    }
+}
+
+impl Watched {
+    /// An open problem is announced again if it has had another kind or severity for as long as a new problem would need.
+    /// If it has become milder, that takes twice as long, because it is probably about to end.
+    fn is_due(&mut self, problem: &Problem, now: Instant, after: Duration) -> bool {
+        let is_known = self
+            .announced
+            .as_ref()
+            .is_some_and(|told| (told.severity, &told.kind) == (problem.severity, &problem.kind));
+        let is_milder = self.announced.as_ref().is_some_and(|told| told.severity < problem.severity);
+        self.missing_since = None;
+        if is_known {
+            self.unannounced_since = None;
+            return false;
+        }
+        if now - *self.unannounced_since.get_or_insert(now) < if is_milder { after * 2 } else { after } {
+            return false;
+        }
+        self.unannounced_since = None;
+        self.announced = Some(problem.clone());
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::problem::Severity;
+
+    use super::*;
+
+    /// Each step has a second, the kinds that are listed then, and the calls that must follow.
+    fn play(steps: &[(u64, &str, &str)]) {
+        let (mut announcer, start) = (Announcer::new(Duration::from_secs(60)), Instant::now());
+        for (second, kinds, expected) in steps {
+            let problem = |kind: &str| match kind {
+                NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),
+                "failed" => Problem::new(kind, "/t/a", Severity::Critical, String::new()).in_family("member"),
+                _ => Problem::new(kind, "/t/a", Severity::Warning, String::new()).in_family("member"),
+            };
+            let listed = kinds.split_whitespace().map(problem).collect();
+            let calls = announcer.review(listed, start + Duration::from_secs(*second), second * 1_000);
+            let calls = Vec::from_iter(calls.iter().map(|(state, problem)| format!("{state:?} {}", problem.kind)));
+            assert_eq!(calls.join(", "), *expected, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn a_problem_is_announced_once_after_a_minute_and_a_short_one_never() {
+        play(&[
+            (0, "waiting", ""),
+            (50, "", ""),
+            (70, "waiting", ""),
+            (129, "waiting", ""),
+            (130, "waiting", "Open waiting"),
+        ]);
+        play(&[
+            (60, "failed", "Open failed"),
+            (70, "", ""),
+            (80, "failed", ""),
+            (200, "failed", ""),
+            (210, "", ""),
+            (225, "", "Ended failed"),
+            (400, "", ""),
+        ]);
+    }
+
+    #[test]
+    fn a_problem_that_gets_worse_is_announced_again_and_ends_once() {
+        play(&[
+            (60, "waiting", "Open waiting"),
+            (70, "failed", ""),
+            (130, "failed", "Open failed"),
+            (140, "restarted", ""),
+            (150, "", ""),
+            (165, "", "Ended failed"),
+        ]);
+    }
+
+    #[test]
+    fn an_uncertain_list_ends_nothing_and_announces_nothing_old() {
+        play(&[(60, "failed", "Open failed"), (70, "no_leader", ""), (130, "no_leader", "Open no_leader")]);
+        play(&[(60, "failed", "Open failed"), (70, "too_many_problems", ""), (100, "too_many_problems", "")]);
+        play(&[(100, "no_leader failed", ""), (110, "", ""), (300, "", "")]);
+    }
+}

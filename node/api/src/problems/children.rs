@@ -1,0 +1,201 @@
+//! Finds the problem of one member. A member has at most one, and the first test that applies decides its kind.
+
+use std::time::Duration;
+
+use pando_protocol::cause::{Cause, CauseChain};
+use pando_protocol::human;
+use pando_protocol::ids::Path;
+use pando_protocol::problem::Severity::{Critical, Warning};
+use pando_protocol::problem::{Problem, Severity};
+use pando_protocol::spec::{Ready, Shutdown};
+use pando_protocol::view::{State, TreeRow, Verdict};
+use pando_supervision::check::is_held_or_removed;
+use pando_supervision::cluster::{DownReason, Member, ProcessPhase, Run, Stage};
+use pando_supervision::{EventKind, report};
+
+use super::crashes::CrashTimes;
+use super::facts::Facts;
+use super::jobs;
+use super::letter_errors::main_line;
+
+/// A run hangs in its start if it has no process after this time.
+const START_LIMIT: Duration = Duration::from_secs(30);
+/// The same for a run with files, and for a process that is not ready and whose spec allows no longer.
+const READY_LIMIT: Duration = Duration::from_secs(120);
+/// A stop hangs if it has exceeded its grace period by this time.
+const STOP_MARGIN: Duration = Duration::from_secs(120);
+/// This counts as the grace period of `shutdown = "infinity"`.
+const LONGEST_GRACE: Duration = Duration::from_secs(30 * 60);
+/// A dependency that is on its way, such as a migration, may take this long.
+const DEPENDENCY_LIMIT: Duration = Duration::from_secs(30 * 60);
+
+pub(super) fn of_member(facts: &Facts<'_>, crashes: &mut CrashTimes, row: &TreeRow) -> Option<Problem> {
+    let member = facts.cluster.member(&row.path).filter(|member| !member.removed)?;
+    let child = Child { facts, row, path: &row.path, member };
+    let problem = child.quarantined().or_else(|| child.unreachable()).or_else(|| {
+        let found = jobs::of_job(facts, row, member)
+            .or_else(|| child.stays_down())
+            .or_else(|| child.suspected())
+            .or_else(|| child.lacks_node())
+            .or_else(|| child.unhealthy())
+            .or_else(|| child.crashing(crashes))
+            .or_else(|| child.late(member.run()?));
+        found.filter(|_| !is_held_or_removed(facts.cluster, &row.path))
+    });
+    problem.map(|problem| problem.in_family("member"))
+}
+
+struct Child<'a, 'f> {
+    facts: &'a Facts<'f>,
+    row: &'a TreeRow,
+    path: &'a Path,
+    member: &'a Member,
+}
+
+impl Child<'_, '_> {
+    fn problem(&self, kind: &str, severity: Severity, phrase: &str) -> Problem {
+        let path = self.path;
+        Problem::new(kind, path, severity, format!("{path} {phrase}"))
+            .advising(format!("`pando explain {path}` tells more"))
+    }
+
+    /// A problem whose cause is what `pando explain` says about the present.
+    fn explained(&self, kind: &str, severity: Severity, phrase: &str) -> Option<Problem> {
+        let now = report::explain(self.facts.cluster, self.path)?.now;
+        Some(self.problem(kind, severity, phrase).because(format!("it {now}")))
+    }
+
+    fn began(&self, kind: EventKind) -> Option<u64> {
+        self.facts.time_of(kind, self.path)
+    }
+
+    fn quarantined(&self) -> Option<Problem> {
+        if self.row.verdict != Verdict::Quarantined {
+            return None;
+        }
+        let severity = if self.member.conviction().is_some() { Critical } else { Warning };
+        let problem = self.explained("quarantined", severity, "is quarantined")?;
+        Some(
+            problem
+                .advising(format!("fix it, and run `pando restart {}`", self.path))
+                .began(self.began(EventKind::MemberQuarantined)),
+        )
+    }
+
+    fn unreachable(&self) -> Option<Problem> {
+        let node = self.row.node.as_ref().filter(|_| self.row.state == State::Unreachable)?;
+        let problem =
+            self.problem("unreachable", Critical, "is unreachable").because(format!("its node {node} is silent"));
+        Some(problem.began(self.began(EventKind::ChildUnreachable)))
+    }
+
+    fn stays_down(&self) -> Option<Problem> {
+        let path = self.path;
+        let is_stopped_by_rule =
+            self.member.process().is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
+        let problem = match self.row.state {
+            State::Failed => self
+                .problem("failed", Critical, "has failed")
+                .advising(format!("fix the cause, and run `pando restart {path}`")),
+            _ if is_stopped_by_rule => self
+                .problem("stopped_by_rule", Warning, "was stopped by an on_exit rule")
+                .advising(format!("run `pando start {path}`, or confirm the stop with `pando stop {path}`")),
+            _ => return None,
+        };
+        let last = report::explain(self.facts.cluster, path)?.last;
+        let problem = with_ending(problem, last.as_ref().and_then(CauseChain::innermost));
+        Some(problem.began(self.member.history.last().map(|entry| entry.last)))
+    }
+
+    fn suspected(&self) -> Option<Problem> {
+        self.member.fatal_runs.as_ref().and_then(|_| self.facts.cluster.suspicion(self.path))?;
+        self.explained("takes_nodes_down", Critical, "is suspected of taking its nodes down")
+    }
+
+    fn lacks_node(&self) -> Option<Problem> {
+        let stored = self.facts.cluster.pending_at(self.path)?.waits_for.as_ref()?;
+        let problem =
+            self.problem("waiting", Warning, "cannot start yet").because(self.row.waiting.as_ref().unwrap_or(stored));
+        Some(problem.advising("add or repair a node that can take it, or change its spec"))
+    }
+
+    fn unhealthy(&self) -> Option<Problem> {
+        self.member.run().filter(|run| run.fails_a_check())?;
+        Some(
+            self.explained("unhealthy", Critical, "fails its health check")?
+                .began(self.began(EventKind::ChildUnhealthy)),
+        )
+    }
+
+    fn crashing(&self, crashes: &mut CrashTimes) -> Option<Problem> {
+        let series = crashes.series(self.facts, self.row, self.member)?;
+        let problem = match series.is_loop {
+            true => self.problem("crashing", Critical, "keeps failing"),
+            false => self.problem("restarted", Warning, "was restarted"),
+        };
+        let problem = problem.advising(format!("read `pando history {0}` and `pando logs {0}`", self.path));
+        Some(with_ending(problem, series.cause).began(Some(series.since)))
+    }
+
+    /// A run that waits for a dependency, or takes too long to start.
+    fn late(&self, run: &Run) -> Option<Problem> {
+        if run.awaits_dependency() {
+            return self.lacks_dependency(run);
+        }
+        let (node, spec) = (&run.node, &self.member.process()?.spec);
+        let (since, limit, state) = match run.stage {
+            _ if run.stopping.is_some() => return self.slow_stop(run),
+            Stage::Ready { .. } => return None,
+            Stage::Assigned if spec.has_files() => (run.since + run.delay, READY_LIMIT, "has had no process"),
+            Stage::Assigned => (run.since + run.delay, START_LIMIT, "has had no process"),
+            Stage::Started { at, .. } => (at, ready_limit(&spec.ready), "has not become ready"),
+        };
+        let age = Some(self.facts.age(since)).filter(|age| *age >= limit)?;
+        let cause = format!("its run on {node} {state} for {}", human::duration(age));
+        Some(self.problem("slow_start", Warning, "hangs in its start").because(cause))
+    }
+
+    fn slow_stop(&self, run: &Run) -> Option<Problem> {
+        let grace = match run.stop.map_or(self.member.process()?.spec.shutdown, |(_, shutdown)| shutdown) {
+            Shutdown::Grace(grace) => grace,
+            Shutdown::BrutalKill => Duration::ZERO,
+            Shutdown::Infinity => LONGEST_GRACE,
+        };
+        let age = self.facts.age(*self.facts.stopping_since.get(&run.incarnation)?);
+        let cause = format!("its run on {} has not ended for {}", run.node, human::duration(age));
+        (age > grace + STOP_MARGIN).then(|| self.problem("slow_stop", Warning, "hangs in its stop").because(cause))
+    }
+
+    fn lacks_dependency(&self, run: &Run) -> Option<Problem> {
+        let cluster = self.facts.cluster;
+        let is_missing = |needed: &Path| {
+            is_held_or_removed(cluster, needed) || cluster.member(needed).is_some_and(Member::has_failed_alone)
+        };
+        if self.facts.age(run.since + run.delay) < DEPENDENCY_LIMIT
+            && !cluster.dependencies(self.path).iter().any(is_missing)
+        {
+            return None;
+        }
+        let problem = self.problem("waiting", Warning, "cannot start yet").because(self.row.waiting.as_ref()?);
+        Some(problem.began(Some(self.facts.wall_of(run.since))))
+    }
+}
+
+fn ready_limit(ready: &Ready) -> Duration {
+    match ready {
+        Ready::Started => READY_LIMIT,
+        Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within } => {
+            READY_LIMIT.max(*within)
+        }
+    }
+}
+
+/// Makes the end of a run the cause of a problem.
+pub(super) fn with_ending(problem: Problem, ending: Option<&Cause>) -> Problem {
+    let Some(Cause { path, message, stderr, .. }) = ending else { return problem };
+    let whose = if path.as_str() == problem.subject { String::new() } else { format!("{path}: ") };
+    let error = main_line(stderr).filter(|line| !message.contains(line)).map(|line| format!(" ({line})"));
+    let mut problem = problem.because(format!("{whose}{message}{}", error.unwrap_or_default()));
+    problem.stderr.clone_from(stderr);
+    problem
+}

@@ -1,0 +1,153 @@
+//! Remembers recent problems, so that each keeps its beginning, and a lasting one does not come and go.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::problem::{NO_LEADER, Problem};
+use pando_supervision::check::is_held_or_removed;
+use tokio::time::Instant;
+
+use super::crashes::CrashTimes;
+use super::facts::{Facts, Observations};
+
+/// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
+/// same problem, and ends only after that time without a sign.
+const WAVERING: [&str; 11] = [
+    "slow_disk",
+    "disk_full",
+    "log_stalled",
+    "voter_behind",
+    "broken_link",
+    "tcp_blocked",
+    "service_full",
+    "unhealthy",
+    "messages_failing",
+    "mailbox_full",
+    "backlog",
+];
+const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
+/// With more members than this, a list serves further callers for [`SHARED_FACTOR`] times as long as it took to make.
+const MANY_MEMBERS: usize = 500;
+const SHARED_FACTOR: u32 = 20;
+/// A cause and the lines of standard error are cut to this many bytes, so that the longest list fits into one answer.
+const TEXT_BYTES: usize = 600;
+
+/// The problems of a cluster.
+#[derive(Debug, Default)]
+pub struct ProblemList {
+    /// The worst comes first.
+    pub listed: Vec<Problem>,
+    /// The problems of children that a lost node explains. Only callers who cannot see nodes get them.
+    pub hidden: Vec<Problem>,
+}
+
+/// The memory of one voter. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct ProblemMemory {
+    /// This is locked while a list is made.
+    past: Arc<Mutex<Past>>,
+    last: Arc<Mutex<Option<Review>>>,
+}
+
+#[derive(Debug, Clone)]
+struct Review {
+    list: Arc<ProblemList>,
+    ended: Instant,
+    took: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Past {
+    problems: BTreeMap<String, Sighting>,
+    crashes: CrashTimes,
+    stopping_since: BTreeMap<Incarnation, Duration>,
+    panics: u64,
+    last_panic: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Sighting {
+    problem: Problem,
+    /// The cluster time of the last sign.
+    at: Duration,
+    has_paused: bool,
+    has_relapsed: bool,
+}
+
+impl ProblemMemory {
+    /// Makes the list, and remembers it.
+    pub fn review(&self, seen: &Observations<'_>) -> Arc<ProblemList> {
+        let mut past = lock(&self.past);
+        if let Some(last) = lock(&self.last).as_ref().filter(|last| last.serves(seen)) {
+            return last.list.clone();
+        }
+        let began = Instant::now();
+        if std::mem::replace(&mut past.panics, seen.panics) < seen.panics {
+            past.last_panic = Some(seen.wall);
+        }
+        let facts = Facts::new(seen, past.last_panic, &past.stopping_since);
+        let mut list = super::find(&facts, &mut past.crashes);
+        past.complete(&mut list, &facts);
+        past.stopping_since = facts.stopping_since;
+        list.listed.sort_by_key(|problem| problem.severity);
+        let list = Arc::new(list);
+        *lock(&self.last) = Some(Review { list: list.clone(), ended: Instant::now(), took: began.elapsed() });
+        list
+    }
+
+    pub(super) fn was_calm(&self) -> bool {
+        lock(&self.last).as_ref().is_none_or(|last| last.list.listed.is_empty())
+    }
+
+    /// How long the last list took to make.
+    pub(super) fn cost(&self) -> Duration {
+        lock(&self.last).as_ref().map_or(Duration::ZERO, |last| last.took)
+    }
+}
+
+impl Review {
+    fn serves(&self, seen: &Observations<'_>) -> bool {
+        let had_leader = self.list.listed.iter().all(|problem| problem.kind != NO_LEADER);
+        let is_recent = self.ended.elapsed() < self.took * SHARED_FACTOR;
+        seen.cluster.members.len() > MANY_MEMBERS && is_recent && had_leader == seen.has_leader
+    }
+}
+
+impl Past {
+    /// Gives each problem its beginning, and adds those whose signs only pause.
+    fn complete(&mut self, list: &mut ProblemList, facts: &Facts<'_>) {
+        let mut before = std::mem::take(&mut self.problems);
+        before.retain(|_, known| !known.has_paused || facts.age(known.at) < RELAPSE_WITHIN);
+        for problem in list.listed.iter_mut().chain(&mut list.hidden) {
+            let known = before.remove(&problem.id);
+            let own = if problem.since == 0 { facts.seen.wall } else { problem.since };
+            problem.since = known.as_ref().map_or(own, |known| known.problem.since);
+            shorten(problem);
+            let has_relapsed = known.is_some_and(|known| known.has_paused || known.has_relapsed);
+            let sighting =
+                Sighting { problem: problem.clone(), at: facts.cluster.head.now, has_paused: false, has_relapsed };
+            self.problems.insert(problem.id.clone(), sighting);
+        }
+        for (id, known) in before {
+            let is_stopped = known.problem.path().is_some_and(|path| is_held_or_removed(facts.cluster, &path));
+            if WAVERING.contains(&known.problem.kind.as_str()) && !is_stopped && facts.age(known.at) < RELAPSE_WITHIN {
+                list.listed.extend(known.has_relapsed.then(|| known.problem.clone()));
+                self.problems.insert(id, Sighting { has_paused: true, ..known });
+            }
+        }
+    }
+}
+
+fn shorten(Problem { cause, stderr, .. }: &mut Problem) {
+    if cause.len() > TEXT_BYTES {
+        cause.truncate(cause.floor_char_boundary(TEXT_BYTES));
+        cause.push('…');
+    }
+    stderr.drain(..stderr.floor_char_boundary(stderr.len().saturating_sub(TEXT_BYTES)));
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

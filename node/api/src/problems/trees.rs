@@ -1,0 +1,126 @@
+//! Goes through all trees, and decides which problems of their members are listed, merged or hidden.
+
+use std::collections::BTreeMap;
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::problem::Severity::{Critical, Warning};
+use pando_protocol::problem::{Problem, TOO_MANY};
+use pando_protocol::view::{State, TreeRow};
+use pando_supervision::{EventKind, mail, report};
+
+use super::children;
+use super::crashes::CrashTimes;
+use super::facts::Facts;
+use super::mailboxes::{self, TroubledWorkers};
+
+/// The list has at most this many problems of members for each severity. One further problem counts the rest.
+const MOST_LISTED: usize = 500;
+
+#[derive(Default)]
+pub(super) struct TreeProblems {
+    pub listed: Vec<Problem>,
+    pub hidden: Vec<Problem>,
+    /// The children whose problems each lost node hides.
+    pub stranded: BTreeMap<NodeName, Vec<Path>>,
+    counts: [usize; 2],
+}
+
+pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems {
+    let cluster = facts.cluster;
+    let mut found = TreeProblems::default();
+    of_updates(facts).into_iter().for_each(|problem| found.list(problem));
+    let mut workers = BTreeMap::<Path, TroubledWorkers>::new();
+    crashes.forget_old(facts);
+    // The client of a task sees how it ends.
+    for tree in cluster.trees.values().filter(|tree| tree.abandon_after().is_none()) {
+        for row in report::tree(cluster, Some(&Path::root(&tree.name))) {
+            let Some(problem) = children::of_member(facts, crashes, &row) else { continue };
+            let mailbox = cluster.process(&row.path).and_then(|_| cluster.mailbox_of(&row.path));
+            if let Some(node) = lost_node_of(facts, &row) {
+                found.stranded.entry(node.clone()).or_default().push(row.path);
+                found.hidden.push(problem);
+            } else if let Some(mailbox) = mailbox.filter(|path| cluster.mailbox(path).is_some()) {
+                workers.entry(mailbox).or_default().add(problem);
+            } else {
+                found.list(problem);
+            }
+        }
+    }
+    for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
+        if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
+            found.list(problem);
+        }
+    }
+    found.listed.extend(mailboxes::of_all(facts));
+    found.count_the_rest();
+    found
+}
+
+impl TreeProblems {
+    fn list(&mut self, problem: Problem) {
+        let count = &mut self.counts[problem.severity as usize];
+        *count += 1;
+        if *count <= MOST_LISTED {
+            self.listed.push(problem);
+        }
+    }
+
+    fn count_the_rest(&mut self) {
+        let rest: usize = self.counts.iter().map(|count| count.saturating_sub(MOST_LISTED)).sum();
+        if rest > 0 {
+            // The severity is that of the worst problem that is left out.
+            let severity = if self.counts[Critical as usize] > MOST_LISTED { Critical } else { Warning };
+            let problem =
+                Problem::new(TOO_MANY, "cluster", severity, format!("The list leaves out {rest} of the problems"));
+            self.listed.insert(0, problem.advising("they probably share a cause; `pando tree` shows all children"));
+        }
+    }
+}
+
+/// The node that is down, and that a child has last run on and now waits for.
+fn lost_node_of<'a>(facts: &Facts<'a>, row: &TreeRow) -> Option<&'a NodeName> {
+    let cluster = facts.cluster;
+    let last_node = |path: &Path| cluster.member(path)?.last_cause()?.innermost()?.node.as_ref();
+    let is_down = |name: &&NodeName| {
+        cluster
+            .nodes
+            .get(*name)
+            .is_some_and(|node| node.current.is_none() && !node.sessions.values().any(|session| session.leaving))
+    };
+    match row.state {
+        State::Unreachable => cluster.run(&row.path).map(|run| &run.node).filter(is_down),
+        _ if cluster.pending_at(&row.path)?.waits_for.is_some() => {
+            cluster.walk(&row.path).iter().filter_map(last_node).find(is_down)
+        }
+        _ => None,
+    }
+}
+
+fn of_updates(facts: &Facts<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for (path, rollout) in facts.cluster.rollouts.scopes() {
+        let Some(why) = &rollout.halted else { continue };
+        found.push(
+            Problem::new("update_halted", path, Critical, format!("The update of {path} has halted"))
+                .because(why)
+                .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
+                .began(facts.time_of(EventKind::UpdateHalted, path)),
+        );
+    }
+    for kept in facts.cluster.spec_history.values().flatten() {
+        let Some(why) = &kept.restored_because else { continue };
+        let root = Path::root(&kept.spec.name);
+        found.push(
+            Problem::new(
+                "update_reverted",
+                &root,
+                Warning,
+                format!("The update of {root} has failed, and was reverted"),
+            )
+            .because(why)
+            .advising("apply a corrected spec, or the previous one")
+            .began(facts.time_of(EventKind::TreeReverted, &root)),
+        );
+    }
+    found
+}

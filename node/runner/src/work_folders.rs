@@ -1,0 +1,53 @@
+//! Lists and measures the folders of children. The functions that read the disk block, and follow no symbolic link.
+#![expect(clippy::disallowed_methods, reason = "the callers run on threads of their own")]
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path as FilePath, PathBuf};
+
+use pando_node_guard::container::changes_folder;
+use pando_protocol::ids::{Incarnation, Path};
+
+use crate::own_folder::OF_RUNS;
+
+/// The folder of the member at `path`.
+pub fn folder_of(data: &FilePath, path: &Path) -> PathBuf {
+    crate::logs::folder_of(&data.join("work"), path)
+}
+
+/// The temporary folders that a run may have.
+pub fn folders_of_run(data: &FilePath, run: Incarnation) -> [PathBuf; 2] {
+    [format!("{OF_RUNS}/{}", run.0), changes_folder(run.0)].map(|name| data.join("work").join(name))
+}
+
+/// The folders directly below that of `parent`, or below `work/`, whose names a member could have.
+pub fn subfolders(data: &FilePath, parent: Option<&Path>) -> Vec<Path> {
+    let folder = parent.map_or_else(|| data.join("work"), |parent| folder_of(data, parent));
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let prefix = parent.map_or("", Path::as_str);
+    folders.filter_map(|entry| format!("{prefix}/{}", entry.file_name().to_str()?).parse().ok()).collect()
+}
+
+/// The bytes and the inodes that these files and folders take. Other file systems that are mounted in them do not count.
+pub fn measure(paths: impl IntoIterator<Item = PathBuf>) -> (u64, u64) {
+    let (mut bytes, mut inodes) = (0, 0);
+    let mut count = |found: &fs::Metadata| {
+        bytes += found.blocks() * 512;
+        inodes += 1;
+    };
+    for path in paths {
+        let Ok(top) = path.symlink_metadata() else { continue };
+        count(&top);
+        let mut open = Vec::from_iter(top.is_dir().then_some(path));
+        while let Some(folder) = open.pop() {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                if let Some(found) = entry.metadata().ok().filter(|found| !found.is_dir() || found.dev() == top.dev()) {
+                    count(&found);
+                    open.extend(found.is_dir().then(|| entry.path()));
+                }
+            }
+        }
+    }
+    (bytes, inodes)
+}

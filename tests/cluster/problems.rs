@@ -1,0 +1,92 @@
+//! Problems that take minutes or hours to show. These tests run the rules with a simulated clock.
+
+use std::time::Duration;
+
+use pando_node_api::problems::{Observations, ProblemMemory};
+use pando_protocol::message::Change;
+use pando_protocol::problem::Problem;
+use pando_simulation::rules::specs::written;
+use pando_simulation::rules::world::World;
+use pando_supervision::Command;
+
+struct Watched {
+    world: World,
+    memory: ProblemMemory,
+}
+
+impl Watched {
+    fn new(children: &[(&str, &str)]) -> Self {
+        let mut world = World::new(&["n1"]);
+        world.join("n2", 100, &["ssd=yes"]);
+        world.apply(&written("name = 't'", children));
+        Self { world, memory: ProblemMemory::default() }
+    }
+
+    fn list(&mut self) -> Vec<Problem> {
+        self.world.command(Command::Tick);
+        let (own, cluster, wall) = (&"n1".parse().unwrap(), &self.world.sim.cluster, self.world.sim.wall());
+        let seen = Observations { own, cluster, wall, has_leader: true, troubles: &[], panics: 0 };
+        self.memory.review(&seen).listed.clone()
+    }
+
+    fn after(&mut self, seconds: u64) -> String {
+        self.world.advance(Duration::from_secs(seconds));
+        Vec::from_iter(self.list().iter().map(|one| format!("{} {}", one.kind, one.subject))).join(", ")
+    }
+}
+
+#[test]
+fn a_slow_crash_loop_is_one_lasting_problem_and_a_single_crash_is_over_within_a_minute() {
+    let mut watched = Watched::new(&[("a", "")]);
+    watched.world.crash("/t/a", 1);
+    assert_eq!([watched.after(5), watched.after(50), watched.after(545)], ["restarted /t/a", "", ""]);
+    let mut beginnings = Vec::new();
+    for _ in 0..6 {
+        watched.world.crash("/t/a", 1);
+        assert_eq!([watched.after(5), watched.after(595)], ["crashing /t/a"; 2]);
+        beginnings.push(watched.list()[0].since);
+    }
+    assert_eq!(beginnings, [beginnings[0]; 6]);
+    watched.memory = ProblemMemory::default();
+    assert_eq!([watched.after(1), watched.after(610)], ["crashing /t/a", ""]);
+}
+
+#[test]
+fn a_lost_node_hides_only_the_problems_of_its_own_children() {
+    let mut watched = Watched::new(&[("db", "place.require = ['ssd=yes']"), ("ml", "place.require = ['gpu=yes']")]);
+    watched.world.lose("n2");
+    assert_eq!(watched.after(5), "node_down n2, waiting /t/ml");
+    assert!(watched.list()[0].cause.contains("/t/db"));
+    watched.world.stop("/t/ml");
+    watched.world.rejoin("n2");
+    assert_eq!([watched.after(5), watched.after(60)], ["node_lost n2", ""]);
+}
+
+#[test]
+fn only_the_workers_of_a_mailbox_share_a_problem() {
+    let pool = "count = 2\nplace.require = ['gpu=yes']";
+    let mut watched = Watched::new(&[("a", pool), ("b", &format!("{pool}\nmailbox = {{}}"))]);
+    assert_eq!(watched.after(5), "waiting /t/a/0, waiting /t/a/1, waiting /t/b");
+}
+
+#[test]
+fn a_cron_run_that_hangs_is_a_problem_until_a_run_succeeds() {
+    let mut watched = Watched::new(&[("job", "cron = '* * * * *'")]);
+    assert_eq!([watched.after(70), watched.after(180)], ["", "job_overdue /t/job"]);
+    watched.world.crash("/t/job", 0);
+    assert_eq!(watched.after(1), "");
+}
+
+#[test]
+fn a_run_that_gets_no_process_or_does_not_stop_is_a_problem() {
+    let mut watched = Watched::new(&[("a", "")]);
+    watched.world.change(Change::Apply(written("name = 't'", &[("a", ""), ("b", "")]))).unwrap();
+    assert_eq!(watched.list(), []);
+    watched.world.sim.now += Duration::from_secs(31);
+    assert_eq!(watched.list()[0].title, "/t/b hangs in its start");
+    watched.world.settle();
+    watched.world.change(Change::Apply(written("name = 't'", &[("a", "env.NEW = '1'"), ("b", "")]))).unwrap();
+    assert_eq!(watched.list(), []);
+    watched.world.sim.now += Duration::from_secs(200);
+    assert_eq!(watched.list()[0].title, "/t/a hangs in its stop");
+}
