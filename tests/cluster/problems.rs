@@ -5,6 +5,7 @@ use std::time::Duration;
 use pando_node_api::problems::{Observations, ProblemMemory};
 use pando_protocol::message::Change;
 use pando_protocol::problem::Problem;
+use pando_simulation::rules::jobs::{PERIOD, due_command};
 use pando_simulation::rules::specs::written;
 use pando_simulation::rules::world::World;
 use pando_supervision::Command;
@@ -72,7 +73,13 @@ fn only_the_workers_of_a_mailbox_share_a_problem() {
 #[test]
 fn a_cron_run_that_hangs_is_a_problem_until_a_run_succeeds() {
     let mut watched = Watched::new(&[("job", "cron = '* * * * *'")]);
-    assert_eq!([watched.after(70), watched.after(180)], ["", "job_overdue /t/job"]);
+    for expected in ["", "", "", "job_overdue /t/job", "job_overdue /t/job"] {
+        while let Some(command) = due_command(&watched.world.sim) {
+            watched.world.command(command);
+        }
+        assert_eq!(watched.after(0), expected);
+        watched.world.advance(Duration::from_millis(PERIOD));
+    }
     watched.world.crash("/t/job", 0);
     assert_eq!(watched.after(1), "");
 }

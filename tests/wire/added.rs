@@ -271,6 +271,7 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::disk::{DiskUsage, FolderUsage, NamedContent};
     use pando_protocol::message::{Call, Found, Query, Reply};
+    use pando_protocol::package::{Package, PackageKind};
     use pando_protocol::problem::{Problem, Severity};
     use pando_protocol::view::Kind;
     use pando_supervision::cluster::NodePenalty;
@@ -289,7 +290,10 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
     golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
     golden.values("Kinds", &[(Query::Kinds(vec![path()]), Found::Kinds(vec![Some(Kind::Process), None]))]);
-    golden.values("NamedContent", &[(Query::NamedContent, Found::NamedContent(NamedContent::default()))]);
+    let mut named = NamedContent::default();
+    named.files.insert(Checksum([7; 32]));
+    named.packages.push(Package::new("to".into(), PackageKind::Archive, [Checksum([7; 32])].into()));
+    golden.values("NamedContent", &[(Query::NamedContent, Found::NamedContent(named))]);
     vec![
         line(470, |of: pando_protocol::trouble::Trouble| of.path, Some(path())),
         line(471, |of: NodePenalty| of.filler, Some(path())),
