@@ -17,7 +17,9 @@ struct Watched {
 
 impl Watched {
     fn new(children: &[(&str, &str)]) -> Self {
-        let mut world = World::new(&["n1"]);
+        let mut world = World::default();
+        world.sim.announces_versions = true;
+        world.join("n1", 100, &[]);
         world.join("n2", 100, &["ssd=yes"]);
         world.apply(&written("name = 't'", children));
         Self { world, memory: ProblemMemory::default() }
@@ -73,13 +75,15 @@ fn only_the_workers_of_a_mailbox_share_a_problem() {
 #[test]
 fn a_cron_run_that_hangs_is_a_problem_until_a_run_succeeds() {
     let mut watched = Watched::new(&[("job", "cron = '* * * * *'")]);
-    for expected in ["", "", "", "job_overdue /t/job", "job_overdue /t/job"] {
+    let mut lists = Vec::new();
+    for _ in 0..6 {
         while let Some(command) = due_command(&watched.world.sim) {
             watched.world.command(command);
         }
-        assert_eq!(watched.after(0), expected);
+        lists.push(watched.after(0));
         watched.world.advance(Duration::from_millis(PERIOD));
     }
+    assert_eq!(lists, ["", "", "", "job_overdue /t/job", "job_overdue /t/job", "job_overdue /t/job"]);
     watched.world.crash("/t/job", 0);
     assert_eq!(watched.after(1), "");
 }

@@ -292,7 +292,10 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     golden.values("Kinds", &[(Query::Kinds(vec![path()]), Found::Kinds(vec![Some(Kind::Process), None]))]);
     let mut named = NamedContent::default();
     named.files.insert(Checksum([7; 32]));
-    named.packages.push(Package::new("to".into(), PackageKind::Archive, [Checksum([7; 32])].into()));
+    let package = |kind| Package::new("to".into(), kind, [Checksum([7; 32])].into());
+    named.packages.extend([PackageKind::Files, PackageKind::Archive, PackageKind::Image].map(package));
+    named.packages[1].url = Some("https://example.com/a.zip".into());
+
     golden.values("NamedContent", &[(Query::NamedContent, Found::NamedContent(named))]);
     vec![
         line(470, |of: pando_protocol::trouble::Trouble| of.path, Some(path())),
