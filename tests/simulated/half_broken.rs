@@ -29,7 +29,7 @@ fn a_leader_whose_disk_hangs_across_an_election_relays_requests_and_reports_no_o
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_only_if_the_other_voters_can_commit() {
     for (faults, hands_over) in
-        [("900+7500:cut:n1:3", true), ("900+6000:power:n3", false), ("900+6000:cut:n1:3 900+6000:freeze:n3", false)]
+        [("900+7500:cut:n1:3", true), ("900+8000:power:n3", false), ("900+8000:cut:n1:3 900+8000:freeze:n3", false)]
     {
         let faults = format!("0+1:transfer:n1 300+8100:freeze:n1 {faults}");
         let trace = simulate(&format!("--parts kept --seeds 3 --seconds 1 --faults {faults}"));

@@ -266,10 +266,16 @@ impl Machine {
         let why = process.result(main).and_then(Result::err).map(|error| format!("{error:#}"));
         trace(format!("n{}: the node exits", self.index + 1));
         self.has_given_up = self.twin_of.is_some();
-        if !may_end && !self.has_given_up {
+        if !may_end && !self.has_given_up && !why.as_ref().is_some_and(|why| self.may_refuse_to_start(why)) {
             violate("nodes end only if they are told to", format!("n{} exits: {why:?}", self.index + 1));
         }
         self.kill_node();
+    }
+
+    /// A node cannot start without a guard, and cannot make a new data folder on a full disk. Its service tries again.
+    fn may_refuse_to_start(&self, why: &str) -> bool {
+        let lacks_folder = shared().disks[self.index].is_full && !self.config.data.join("node.id").exists();
+        lacks_folder || (self.condition.is_guard_paused && why.starts_with("cannot start the guard"))
     }
 
     fn run_guard(&mut self, passed: u64, books: &mut Books) {
