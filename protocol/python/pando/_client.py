@@ -6,18 +6,19 @@ In a child, each event loop has its own connection to the node. Blocking calls a
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import os
 import ssl
-import threading
+import time
 import weakref
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from . import _asking, _background
 from ._content import MAX_PAYLOAD, Duration, Fields, NewMessage, Reply, mailbox_path, milliseconds
-from ._errors import Error
+from ._errors import Error, Timeout
 from ._http_api import HttpApi
 from ._http_connections import Endpoint
+from ._message import Message
 from ._node_socket import NodeSocket
 
 T = TypeVar("T")
@@ -88,7 +89,7 @@ class Client:
 
     def send_many_blocking(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> list[str]:
         """Like `send_many`, for code that is not async."""
-        return _wait(self._send(to, _batches(messages), delay, timeout))
+        return _background.run_blocking(self._send(to, _batches(messages), delay, timeout))
 
     async def ask(
         self,
@@ -99,11 +100,14 @@ class Client:
         id: str | None = None,
         headers: Mapping[str, str] | None = None,
         expires: Duration | None = None,
-        timeout: Duration = 30,
+        timeout: Duration | None = None,
     ) -> Reply:
-        """Sends a message, and waits for the reply of its handler."""
+        """Sends a message, and waits for the reply of its handler.
+
+        The default timeout is 30 seconds. Inside a handler, it also ends before the `handling_timeout`.
+        """
         message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
-        return await self._run(self._ask(to, message._fields, timeout))
+        return await self._run(self._ask(to, message._fields, timeout, _asking.running_message()))
 
     def ask_blocking(
         self,
@@ -114,23 +118,23 @@ class Client:
         id: str | None = None,
         headers: Mapping[str, str] | None = None,
         expires: Duration | None = None,
-        timeout: Duration = 30,
+        timeout: Duration | None = None,
     ) -> Reply:
         """Like `ask`, for code that is not async."""
         message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
-        return _wait(self._ask(to, message._fields, timeout))
+        return _background.run_blocking(self._ask(to, message._fields, timeout, _asking.running_message()))
 
     def close(self) -> None:
         """Closes the connections. A later call opens new ones."""
         if http_api := self._http_apis.pop(os.getpid(), None):
-            _wait(http_api.close())
+            _background.run_blocking(http_api.close())
         _close(self._node_sockets)
 
     def _addresses(self) -> str | Sequence[str] | None:
         return self._urls or os.environ.get("PANDO_URLS")
 
     def _run(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        return asyncio.wrap_future(_submit(call)) if self._addresses() else call
+        return _background.run(call) if self._addresses() else call
 
     async def _send(self, to: str, batches: list[list[Fields]], delay: Duration, timeout: Duration) -> list[str]:
         to, delay_ms, seconds = mailbox_path(to), milliseconds("delay", delay), _seconds(timeout)
@@ -143,12 +147,30 @@ class Client:
                 raise
         return ids
 
-    async def _ask(self, to: str, message: Fields, timeout: Duration) -> Reply:
+    async def _ask(self, to: str, message: Fields, timeout: Duration | None, running: Message | None) -> Reply:
+        to = mailbox_path(to)
         try:
-            return await self._transport().ask(mailbox_path(to), message, _seconds(timeout))
+            if running and not self._addresses():  # Addresses may lead to another cluster with the same paths.
+                _asking.refuse_own_key(running, to, message.get("key"))
+            if running and timeout is None:
+                return await self._ask_in_time(to, message, running)
+            return await self._transport().ask(to, message, _asking.DEFAULT_TIMEOUT if timeout is None else _seconds(timeout))
         except Error as error:
             error.id = message.get("id")
             raise
+
+    async def _ask_in_time(self, to: str, message: Fields, running: Message) -> Reply:
+        """Waits while the handler has time. If it reports progress or ends meanwhile, the wait goes on under the same id."""
+        deadline, timeout = time.monotonic() + _asking.DEFAULT_TIMEOUT, _asking.default_timeout(running)
+        while True:
+            progress_at, was_over = running._progress_at, running._is_over
+            try:
+                return await self._transport().ask(to, message, timeout)
+            except Timeout:
+                left = deadline - time.monotonic()
+                if left <= 0 or (progress_at, was_over) == (running._progress_at, running._is_over):
+                    raise
+                timeout = left if running._is_over else min(left, _asking.default_timeout(running))
 
     def _transport(self) -> HttpApi | NodeSocket:
         pid = os.getpid()
@@ -209,25 +231,3 @@ def _seconds(timeout: Duration) -> float:
     if not (limit := milliseconds("timeout", timeout)):
         raise ValueError("timeout must be more than zero")
     return limit / 1000
-
-
-_loops: dict[int, asyncio.AbstractEventLoop] = {}
-
-
-def _submit(coroutine: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
-    """Runs a coroutine in the thread of the connections. A forked process starts its own."""
-    if os.getpid() not in _loops:
-        loop = asyncio.new_event_loop()
-        if _loops.setdefault(os.getpid(), loop) is loop:
-            threading.Thread(target=loop.run_forever, name="pando-client", daemon=True).start()
-        else:
-            loop.close()  # Another thread was faster.
-    return asyncio.run_coroutine_threadsafe(coroutine, _loops[os.getpid()])
-
-
-def _wait(coroutine: Coroutine[Any, Any, T]) -> T:
-    future = _submit(coroutine)
-    try:
-        return future.result()
-    finally:
-        future.cancel()  # After Ctrl-C, the request is not repeated in the background.

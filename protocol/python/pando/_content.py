@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Union
 
+from ._json import to_checked_json, to_json
+
 Duration = Union[float, timedelta]
 """A number of seconds, or a timedelta."""
 Fields = dict[str, Any]
@@ -22,7 +24,6 @@ MAX_PAYLOAD = 1 << 20
 MAX_KEY = 256
 MESSAGE_OVERHEAD = 128
 
-to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 # JSON needs six bytes for each of these. Without them, escaping at most doubles a text, so every line fits its limit.
 _COSTLY = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f]")
@@ -95,7 +96,7 @@ def encode(value: object) -> bytes:
         return b""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
-    return (value if isinstance(value, str) else to_json(value)).encode()
+    return (value if isinstance(value, str) else to_checked_json(value)).encode()
 
 
 def put_bytes(fields: Fields, name: str, data: bytes) -> None:

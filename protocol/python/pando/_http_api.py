@@ -9,14 +9,17 @@ import ssl
 import time
 from urllib.parse import quote, urlencode
 
-from ._content import Fields, Reply, get_bytes, give_ids, to_json
+from ._content import Fields, Reply, get_bytes, give_ids
 from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 from ._http_connections import Endpoint
+from ._json import to_json
 
 # One request waits this many seconds for a reply. A node that hangs is thus left long before the reply is forgotten.
 WAIT = 10.0
 # A node gets this many seconds for its own work, which includes an election. Then the next one is tried.
 PATIENCE = 10.0
+# The node reports a late reply itself, with the last error. It gets this many seconds more to do so.
+GRACE = 5.0
 # A node serves this many asks at once. Further asks wait in the client, and so do further sends.
 MAX_REQUESTS = 256
 PROBLEMS: dict[str, type[Error]] = {
@@ -86,8 +89,7 @@ class HttpApi:
             left, index = max(deadline - time.monotonic(), 0.001), self._current
             if is_ask:
                 wait = min(left, WAIT)
-                # The node needs a moment beyond its wait to say why the reply is late.
-                whole_target, limit = f"{target}{max(round(wait * 1000), 1)}ms", min(wait + PATIENCE, left + 1)
+                whole_target, limit = f"{target}{max(round(wait * 1000), 1)}ms", min(wait + PATIENCE, left + GRACE)
             else:
                 whole_target, limit = target, min(left, PATIENCE)
             try:

@@ -5,22 +5,20 @@ from __future__ import annotations
 import json
 import os
 import queue
-import signal
 import socket
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
-from typing import Any
 
 from ._content import Fields, to_line
 from ._errors import Error, Reject, Retry
+from ._log import MAX_ERROR, error_text, log, traceback_of
 from ._message import Message
+from ._signals import StopSignals
 
-# The node skips a longer line, and cuts a longer error text.
+# The node skips a longer line.
 MAX_LINE = 12 * (1 << 20) + (64 << 10)
-MAX_ERROR = 4 << 10
 # A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
 PROGRESS_INTERVAL = 0.02
 TOO_OLD = "this node is too old for keys, state and follow-up messages, so nothing took effect: upgrade it"
@@ -55,14 +53,19 @@ class Link:
         self._running: dict[str, float] = {}
         self._asked: set[str] = set()
         self._failure: Exception | None = None
-        if threading.current_thread() is threading.main_thread():
-            # These handlers stay after `finish`, because the signal may arrive while the program cleans up.
-            _restore_in_forks({number: signal.signal(number, lambda *_: self.stop()) for number in (signal.SIGTERM, signal.SIGINT)})
+        self._mailbox_paths = _mailbox_paths()
+        self._pid = os.getpid()
+        # Under gevent and eventlet, the reader lives on in a fork, and would take the parent's messages.
+        os.register_at_fork(after_in_child=self._socket.close)
+        self._signals = StopSignals(self.stop)
         if reconfigure := getattr(sys.stdout, "reconfigure", None):
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
         self._say({"type": "ready", "starts": True, "concurrency": concurrency})
         self.flush()
         threading.Thread(target=self._read, name="pando-reader", daemon=True).start()
+
+    def is_in_fork(self) -> bool:
+        return os.getpid() != self._pid
 
     def start_next(self, wait: bool) -> Message | None:
         """Takes a message, or returns None if there is none or the worker stops. Call `flush` before its handler runs."""
@@ -79,7 +82,7 @@ class Link:
             if self.is_stopping:
                 self._say({"type": "returned", "id": line["id"]})
                 break
-            message = Message(line, self._report_progress)
+            message = Message(line, self._report_progress, self._mailbox_paths)
             self._running[message.id] = 0.0
             if self._is_old or line.get("asked"):
                 self._asked.add(message.id)
@@ -105,12 +108,9 @@ class Link:
         if isinstance(error, (Retry, Reject)):
             fields["error"] = str(error)[:MAX_ERROR]
         else:
-            text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
-            _log(f"message {message.id!r} failed in attempt {message.attempt}:\n{text.rstrip()}")
-            # Lists show the beginning of an error, so the exception comes first. Of a long traceback, the end says most.
-            head = traceback.format_exception_only(type(error), error)[-1].encode(errors="replace")[: MAX_ERROR // 4].rstrip()
-            tail = text.encode(errors="replace")[len(head) + 1 - MAX_ERROR :]
-            fields["error"] = (head + b"\n" + tail).decode(errors="ignore").rstrip()
+            trace = traceback_of(error)
+            log(f"message {message.id!r} failed in attempt {message.attempt}:\n{trace}")
+            fields["error"] = error_text(error, trace)
         if isinstance(error, Reject):
             fields["retry"] = False
         elif isinstance(error, Retry) and error.after_ms is not None:
@@ -135,15 +135,18 @@ class Link:
             self._inbox.put(None)
             self._wake()
 
-    def finish(self) -> None:
-        """Returns the messages that were not started.
+    def finish(self, was_stopped: bool) -> None:
+        """Returns the messages that were not started. `was_stopped` is false if the program itself has ended the work.
 
         The reader keeps the socket open until the process exits. The node would kill a worker a second after it hangs up,
         and the program may need longer to clean up.
         """
+        if self.is_in_fork():
+            return
         self._wake = lambda: None
         self.stop()
         self._give_back()
+        self._signals.release(was_stopped)
         if self._failure:
             raise Error(f"the node sent a line that this worker does not understand: {self._failure}") from self._failure
 
@@ -201,27 +204,11 @@ class Link:
             self.stop()
             self._give_back()
         elif line["type"] == "error":
-            _log(f"the node refused a line of this worker: {line.get('error')}")
+            log(f"the node refused a line of this worker: {line.get('error')}")
 
 
-def _restore_in_forks(handlers: dict[signal.Signals, Any]) -> None:
-    """A process that a handler forks, for example with multiprocessing, must obey these signals from its first moment."""
-    own = threading.local()
-
-    def block() -> None:
-        own.mask = signal.pthread_sigmask(signal.SIG_BLOCK, handlers)
-
-    def unblock() -> None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, own.mask)
-
-    def restore() -> None:
-        for number, handler in handlers.items():
-            signal.signal(number, handler or signal.SIG_DFL)
-        unblock()
-
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=restore)
-
-
-def _log(text: str) -> None:
-    sys.stderr.write(f"pando: {text}\n")
-    sys.stderr.flush()
+def _mailbox_paths() -> tuple[str, ...]:
+    """The paths that this worker's mailbox can have. A worker of a pool is named by its index, and uses the mailbox of the pool."""
+    path = os.environ.get("PANDO_PATH", "")
+    parent, _, name = path.rpartition("/")
+    return (path, parent) if name.isdigit() else (path,)

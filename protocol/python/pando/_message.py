@@ -3,22 +3,30 @@
 from __future__ import annotations
 
 import json
+import os
+import time
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from functools import cached_property
 from typing import Any
 
 from ._content import MAX_PAYLOAD, Content, Duration, Fields, NewMessage, encode, get_bytes, mailbox_path, milliseconds, put_bytes
-from ._errors import Reject
+from ._errors import Reject, Unencodable
+from ._json import KeyClash
+from ._log import summary, warn_once
 
 # These limits are those of the cluster.
 MAX_STATE = 64 << 10
 MAX_EFFECTS = 2 << 20
 
+current: ContextVar[Message | None] = ContextVar("pando_message", default=None)
+"""The message whose handler runs in this thread or task."""
+
 
 class Message(Content):
     """A message to handle. Changes of `state` and calls of `send` take effect only if the handler returns."""
 
-    def __init__(self, line: Fields, report_progress: Callable[[str], None]) -> None:
+    def __init__(self, line: Fields, report_progress: Callable[[str], None], mailbox_paths: tuple[str, ...] = ()) -> None:
         self.id: str = line["id"]
         self.key: str | None = line.get("key")
         self.payload = get_bytes(line, "payload") or b""
@@ -33,6 +41,10 @@ class Message(Content):
         self._weight = 0
         self._is_over = False
         self._report_progress = report_progress
+        self._mailbox_paths = mailbox_paths
+        self._handling_timeout: float | None = limit / 1000 if (limit := line.get("handling_timeout_ms")) else None
+        self._progress_at = time.monotonic()
+        self._pid = os.getpid()
 
     def __repr__(self) -> str:
         return f"Message(id={self.id!r}, key={self.key!r}, attempt={self.attempt}, payload={self.payload[:60]!r})"
@@ -88,7 +100,9 @@ class Message(Content):
         """Adds a follow-up message. It is sent exactly once, together with the result of this message."""
         if self._is_over:
             raise RuntimeError(f"the handler of message {self.id} has ended, so it can have no more follow-ups: use pando.send")
-        message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
+        if self._is_in_fork():
+            raise RuntimeError("a forked process cannot add a follow-up, because it has only a copy of the message: add it in the handler")
+        message = NewMessage(_encode("the payload of a follow-up", payload), key=key, id=id, headers=headers, expires=expires)
         fields = {"to": mailbox_path(to), **message._fields}
         if delay_ms := milliseconds("delay", delay):
             fields["delay_ms"] = delay_ms
@@ -97,8 +111,14 @@ class Message(Content):
 
     def progress(self) -> None:
         """Starts the `handling_timeout` again. Call it after each step of a long job, from any thread."""
-        if not self._is_over:
+        if self._is_in_fork():
+            warn_once("progress", "message.progress() has no effect in a forked process: call it in the handler's own process")
+        elif not self._is_over:
+            self._progress_at = time.monotonic()
             self._report_progress(self.id)
+
+    def _is_in_fork(self) -> bool:
+        return os.getpid() != self._pid
 
     def _require_key(self) -> None:
         if self.key is None:
@@ -109,7 +129,7 @@ class Message(Content):
         effects: Fields = {}
         weight = self._weight
         # The reply is encoded even if nobody waits for it, so that `send` and `ask` have the same outcome.
-        reply = encode(result)
+        reply = _encode("the reply", result)
         if result is not None and is_asked:
             if len(reply) > MAX_PAYLOAD:
                 reply = reply[: MAX_PAYLOAD + 1]
@@ -117,7 +137,7 @@ class Message(Content):
             put_bytes(effects, "reply", reply)
             weight += len(reply)
         if self._state:
-            state = encode(self._state)
+            state = _encode("the new state", self._state)
             if len(state) > MAX_STATE:
                 raise Reject(f"the new state has {len(state)} bytes, and at most {MAX_STATE} are allowed")
             if state != self._stored:
@@ -130,3 +150,13 @@ class Message(Content):
         if weight > MAX_EFFECTS:
             raise Reject(f"the reply, the state and the follow-ups have {weight} bytes together, and at most {MAX_EFFECTS} are allowed")
         return effects
+
+
+def _encode(what: str, value: object) -> bytes:
+    try:
+        return encode(value)
+    except KeyClash:
+        raise  # This only fails the attempt, so a corrected handler can still handle the message.
+    except (TypeError, ValueError, RecursionError) as error:
+        advice = "use only dicts, lists, valid strings, finite numbers, booleans and None"
+        raise Unencodable(f"{what} cannot be encoded ({summary(error)}): {advice}") from error

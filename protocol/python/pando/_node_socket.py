@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import os
 import socket
 import threading
 import time
@@ -35,6 +36,8 @@ class NodeSocket:
     def __init__(self, address: str, secret: str) -> None:
         self._address, self._secret = address, secret
         self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
+        # A fork may go on running the loop, but it must not use the connection.
+        self._pid = os.getpid()
         self._is_closed = False
         self._socket: socket.socket | None = None
         # The callers wait for their answers, which bounds what is not written yet.
@@ -59,7 +62,7 @@ class NodeSocket:
 
     def is_abandoned(self) -> bool:
         """Whether its loop will not run again."""
-        return self._loop.is_closed() or not (self._thread.is_alive() or self._loop.is_running())
+        return self._loop.is_closed() or not (self._loop.is_running() or self._thread.is_alive())
 
     async def _call(self, request: Fields, timeout: float) -> Fields:
         deadline, left, is_repeated = time.monotonic() + timeout, timeout, False
@@ -115,6 +118,8 @@ class NodeSocket:
         return connection
 
     def _flush(self, connection: socket.socket) -> None:
+        if os.getpid() != self._pid:
+            return
         try:
             del self._unwritten[: connection.send(self._unwritten)]
         except BlockingIOError:
@@ -125,6 +130,8 @@ class NodeSocket:
             self._loop.remove_writer(connection.fileno())
 
     def _read(self, connection: socket.socket) -> None:
+        if os.getpid() != self._pid:
+            return
         try:
             if not (data := connection.recv(256 << 10)):
                 self._disconnect(_unavailable("the node closed the connection"))

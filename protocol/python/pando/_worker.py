@@ -9,8 +9,9 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from . import _forks
 from ._link import Link
-from ._message import Message
+from ._message import Message, current
 
 Handler = Callable[[Message], Any]
 AsyncHandler = Callable[[Message], Awaitable[Any]]
@@ -25,6 +26,7 @@ def serve(handler: Handler, *, concurrency: int = 1) -> None:
     if is_async(handler):
         asyncio.run(serve_async(handler, concurrency=concurrency))
         return
+    _forks.watch()
     link = Link(concurrency)
     threads = [threading.Thread(target=_work, args=(link, handler), name=f"pando-{number}") for number in range(1, concurrency)]
     try:
@@ -34,7 +36,7 @@ def serve(handler: Handler, *, concurrency: int = 1) -> None:
         for thread in threads:
             thread.join()
     finally:
-        link.finish()
+        link.finish(was_stopped=link.is_stopping)
 
 
 async def serve_async(handler: AsyncHandler, *, concurrency: int = 1) -> None:
@@ -47,15 +49,14 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1) -> None:
             loop.call_soon_threadsafe(changed.set)
 
     async def handle(message: Message) -> None:
-        try:
-            link.done(message, await handler(message))
-        except BaseException as error:  # Even SystemExit or a cancelled inner task must not leave the message unsettled.
-            link.failed(message, error)
+        with _Attempt(link, message) as attempt:
+            attempt.result = await handler(message)
 
     def ended(task: asyncio.Task[None]) -> None:
         tasks.remove(task)
         changed.set()
 
+    _forks.watch()
     link = Link(concurrency, wake)
     try:
         while tasks or not link.is_stopping:
@@ -69,10 +70,13 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1) -> None:
             await changed.wait()
     finally:
         # If the caller cancels this function, the started messages still finish.
+        was_stopped = link.is_stopping
         link.stop()
-        if tasks:
-            await asyncio.wait(tasks)
-        link.finish()
+        try:
+            if tasks:
+                await asyncio.wait(tasks)
+        finally:
+            link.finish(was_stopped)
 
 
 def is_async(handler: Handler) -> bool:
@@ -92,8 +96,35 @@ def call_plain(handler: Handler, message: Message) -> object:
 def _work(link: Link, handler: Handler) -> None:
     while message := link.start_next(wait=True):
         link.flush()
-        try:
-            link.done(message, call_plain(handler, message))
-        except BaseException as error:  # SystemExit would otherwise end only this thread.
-            link.failed(message, error)
+        if link.is_in_fork():
+            break
+        with _Attempt(link, message) as attempt:
+            attempt.result = call_plain(handler, message)
+    if link.is_in_fork():
+        _forks.leave(None, None)
     link.flush()
+
+
+class _Attempt:
+    """Surrounds one call of the handler, and settles its message. Even SystemExit or a cancelled inner task only fails that."""
+
+    def __init__(self, link: Link, message: Message) -> None:
+        self._link, self._message = link, message
+        self.result: object = None
+
+    def __enter__(self) -> _Attempt:
+        current.set(self._message)
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if self._link.is_in_fork():
+            _forks.leave(self._message, error)
+        current.set(None)
+        if error is None:
+            try:
+                self._link.done(self._message, self.result)
+            except BaseException as refusal:
+                error = refusal
+        if error is not None:
+            self._link.failed(self._message, error)
+        return True

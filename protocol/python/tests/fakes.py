@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import importlib.util
 import json
 import os
+import signal
 import socket
+import socketserver
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -60,23 +65,63 @@ def temporary_folder(test: unittest.TestCase) -> str:
     return folder.name
 
 
-class Worker(Peer):
-    """Runs a program as a worker. A handler can wait for `release` by reading a line of its standard input."""
+def need(test: unittest.TestCase, *modules: str) -> None:
+    for module in modules:
+        if not importlib.util.find_spec(module):
+            why = f"{module} is not installed: see requirements.txt beside the tests"
+            test.assertNotIn("PANDO_NO_SKIP", list(os.environ), why)
+            test.skipTest(why)
 
-    def __init__(self, test: unittest.TestCase, program: str, is_old_node: bool = False) -> None:
+
+class Program:
+    """Runs Python source in a process, as the file `program.py`. It can wait for `release` by reading a line of its standard input."""
+
+    def __init__(self, test: unittest.TestCase, source: str, environment: dict[str, str], pass_fds: tuple[int, ...] = ()) -> None:
         folder = temporary_folder(test)
-        listener = listen(test, f"{folder}/socket")
-        environment = {"PANDO_SOCKET": f"{folder}/socket", "PYTHONPATH": os.path.dirname(pando.__path__[0])}
-        if not is_old_node:
-            environment["PANDO_NODE_SOCKET"] = f"{folder}/unused"
-        source = "import asyncio, os, sys, threading, time, pando\n" + textwrap.dedent(program)
         self.log = f"{folder}/log"
+        with open(f"{folder}/program.py", "w") as file:
+            file.write(source)
         with open(self.log, "w") as log:
-            command = [sys.executable, "-B", "-c", source]
-            self.process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log, bufsize=0)
-        test.addCleanup(self.process.communicate)
-        test.addCleanup(self.process.kill)
-        super().__init__(test, listener)
+            self.process = subprocess.Popen(
+                [sys.executable, "-B", "-W", "ignore::DeprecationWarning", "program.py"],
+                cwd=folder,
+                env={"PYTHONPATH": os.path.dirname(pando.__path__[0]), "HOME": folder, **environment},
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                bufsize=0,
+                pass_fds=pass_fds,
+                start_new_session=True,
+            )
+        test.addCleanup(self._kill_with_forks)
+
+    def release(self) -> None:
+        assert self.process.stdin
+        self.process.stdin.write(b"\n")
+
+    def output(self) -> str:
+        with open(self.log) as log:
+            return log.read()
+
+    def _kill_with_forks(self) -> None:
+        if self.process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.communicate()
+
+
+class Worker(Program, Peer):
+    """Runs a program as a worker of the pool /t/own. `prelude` runs before its imports."""
+
+    def __init__(self, test: unittest.TestCase, program: str, is_old_node: bool = False, prelude: str = "", **variables: str) -> None:
+        folder = temporary_folder(test)
+        listener, self.node_listener = listen(test, f"{folder}/socket"), listen(test, f"{folder}/node")
+        environment = {"PANDO_SOCKET": f"{folder}/socket", "PANDO_PATH": "/t/own/0"}
+        if not is_old_node:
+            environment["PANDO_NODE_SOCKET"] = f"{folder}/node"
+        source = f"{prelude}\nimport asyncio, os, signal, sys, threading, time, pando\n{textwrap.dedent(program)}"
+        Program.__init__(self, test, source, {**environment, **variables})
+        Peer.__init__(self, test, listener)
         self.ready = self.hear()
 
     def give(self, *ids: str, **fields: Any) -> None:
@@ -93,13 +138,35 @@ class Worker(Peer):
     def next(self, count: int) -> list[str]:
         return ["{type} {id}".format(**self.hear()) for _ in range(count)]
 
-    def release(self) -> None:
-        assert self.process.stdin
-        self.process.stdin.write(b"\n")
 
-    def output(self) -> str:
-        with open(self.log) as log:
-            return log.read()
+class EchoHandler(socketserver.StreamRequestHandler):
+    def handle(self) -> None:
+        for request in map(json.loads, self.rfile):
+            if request["op"] != "hello":
+                answer = {"op": "reply", "reply": request["message"]["payload"]} if request["op"] == "ask" else {"op": "sent"}
+                self.wfile.write(json.dumps({**answer, "ref": request["ref"]}).encode() + b"\n")
+
+
+def echo_node(test: unittest.TestCase) -> str:
+    """Starts a node socket that accepts each send and answers each ask with its payload. Returns its path."""
+    path = f"{temporary_folder(test)}/node"
+    server = socketserver.ThreadingUnixStreamServer(path, EchoHandler)
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    test.addCleanup(server.server_close)
+    test.addCleanup(server.shutdown)
+    return path
+
+
+def server_tls(test: unittest.TestCase) -> tuple[ssl.SSLContext, str]:
+    """The context for a server named node.test.pando, and the path of its certificate."""
+    folder = temporary_folder(test)
+    key, certificate = f"{folder}/key.pem", f"{folder}/cert.pem"
+    flags = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test -addext subjectAltName=DNS:node.test.pando"
+    subprocess.run(["openssl", *flags.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    return context, certificate
 
 
 class Request(BaseHTTPRequestHandler):

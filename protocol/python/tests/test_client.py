@@ -10,6 +10,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,7 @@ from datetime import timedelta
 from typing import Any
 from unittest import mock
 
-from fakes import SOON, Peer, http_node, listen, problem, response, temporary_folder
+from fakes import SOON, Peer, http_node, listen, problem, response, server_tls, temporary_folder
 
 import pando
 
@@ -146,6 +147,22 @@ class FromOutside(unittest.TestCase):
             self.assertEqual((request["path"], request["body"], request["headers"]["Idempotency-Key"]), ("/v1/ask/t/m", b"\0", reply.id))
             self.assertEqual(request["query"], {"key": ["a&b ä"], "header": ["h=x=y"], "timeout": ["10000ms"]})
 
+    def test_an_ask_waits_for_the_node_to_say_why_the_reply_is_late(self) -> None:
+        def answer(_: Any) -> bytes:
+            time.sleep(1.5)
+            return problem(504, "timed-out")
+
+        client = pando.Client(http_node(self, self.seen, answer))
+        self.addCleanup(client.close)
+        with mock.patch.multiple("pando._http_api", create=True, GRACE=SOON, PATIENCE=SOON):
+            self.assertRaisesRegex(pando.Timeout, "the detail of timed-out$", client.ask_blocking, "/t/m", timeout=0.01)
+
+    def test_a_payload_with_keys_that_clash_is_not_sent(self) -> None:
+        client = self.client(response())
+        for call in client.send_blocking, client.ask_blocking, client.send_many_blocking:
+            self.assertRaisesRegex(ValueError, "'7' and 7", call, "/t/m", [{"7": 1, 7: 2}])
+        self.assertEqual(self.seen, [])
+
     def test_a_node_that_hangs_is_left(self) -> None:
         over = threading.Event()
         self.addCleanup(over.set)
@@ -220,12 +237,8 @@ class FromOutside(unittest.TestCase):
 
     @unittest.skipUnless(shutil.which("openssl"), "openssl is not installed")
     def test_tls_checks_the_certificate_and_its_name(self) -> None:
-        folder = temporary_folder(self)
-        key, certificate = f"{folder}/key.pem", f"{folder}/cert.pem"
-        flags = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test -addext subjectAltName=DNS:node.test.pando"
-        subprocess.run(["openssl", *flags.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)
-        server, trust = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=certificate)
-        server.load_cert_chain(certificate, key)
+        server, certificate = server_tls(self)
+        trust = ssl.create_default_context(cafile=certificate)
         url = http_node(self, self.seen, lambda _: response(), tls=server)
         for client in pando.Client(url, server_name="node.test.pando"), pando.Client(url, tls=trust):
             self.assertRaisesRegex(pando.Error, "not trusted", client.send_blocking, "/t/m")

@@ -35,3 +35,17 @@ class Testing(unittest.TestCase):
         self.assertRaises(pando.Reject, pando.test_blocking, count, "five", key="k")
         self.assertRaises(TypeError, pando.test_blocking, lambda _: object())
         self.assertRaises(ValueError, pando.test_blocking, count, 5, state={"count": 1})
+
+    def test_keys_that_clash_fail_and_what_is_not_json_is_rejected(self) -> None:
+        with self.assertRaisesRegex(ValueError, "'7' and 7"):
+            pando.test_blocking(lambda message: message.state["cart"].update({7: 1}), key="k", state={"cart": {"7": 1}})
+        self.assertRaises(pando.Reject, pando.test_blocking, lambda _: float("nan"))
+
+    def test_a_follow_up_that_would_be_dropped_is_rejected(self) -> None:
+        def forward(message: pando.Message) -> None:
+            for to, key in message.json:
+                message.send(to, key=key, id=message.id)
+
+        self.assertRaisesRegex(pando.Reject, "'a' and 'b'", pando.test_blocking, forward, [("t/m", "a"), ("/t/m", "b")], id="i")
+        self.assertRaisesRegex(pando.Reject, "its sender", pando.test_blocking, forward, [("/t/own", "a")], id="i", mailbox="t/own")
+        self.assertEqual(len(pando.test_blocking(forward, [("t/m", "a"), ("t/n", "b")], id="i", mailbox="t/own").sent), 2)

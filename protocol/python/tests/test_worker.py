@@ -2,6 +2,7 @@
 
 import base64
 import signal
+import sys
 import unittest
 
 from fakes import SOON, Worker
@@ -61,8 +62,6 @@ class PlainHandler(unittest.TestCase):
             ("sys.exit(3)", "SystemExit"),
             ("raise asyncio.CancelledError", "CancelledError"),
             ("raise ValueError('\\ud800' + 'ä' * 9000)", "ValueError"),
-            ("reply = object()", "TypeError"),
-            ("message.state['n'] = float('nan')", "ValueError"),
             ("message.send('/t/m', key='')", "ValueError"),
         ]:
             result = worker.handle(payload=f"message.state['n'] = 1; message.send('/t/m'); {code}", key="k")
@@ -72,6 +71,62 @@ class PlainHandler(unittest.TestCase):
         self.assertIn("in handler", worker.handle(payload="1 / 0")["error"])
         self.assertIn("Traceback", worker.output())
         self.assertEqual(worker.handle(payload="pass"), {"type": "done"})
+
+    def test_the_first_line_of_an_error_is_the_exception_with_its_message(self) -> None:
+        worker = self.worker()
+        cases = [
+            ("error = ValueError('bad'); error.__notes__ = ['a note']; raise error", "ValueError: bad"),
+            ("raise ValueError('\\none\\r\\n  two')", "ValueError: one two"),
+            ("raise SyntaxError('bad', ('f.py', 3, 1, 'code'))", "SyntaxError: bad (f.py, line 3)"),
+            ("raise type('Odd', (Exception,), {'__str__': None})", "Odd"),
+        ]
+        if sys.version_info >= (3, 11):
+            group = "raise ExceptionGroup('all', [ExceptionGroup('some', [KeyError(1)])])"
+            cases.append((group, "ExceptionGroup: all (1 sub-exception): KeyError: 1"))
+        for code, line in cases:
+            self.assertEqual(worker.handle(payload=code)["error"].splitlines()[0], line)
+
+    def test_dict_keys_that_clash_fail_the_attempt_and_others_get_one_warning(self) -> None:
+        worker = self.worker()
+        for use in "message.state = {}", "message.state['a'] = [({},)]", "reply = {}", "message.send('/t/m', {})":
+            for key, name in (7, "7"), (True, "true"), (None, "null"), (1.5, "1.5"):
+                self.assertEqual(worker.handle(payload=use.format({key: 1}), key="k")["type"], "done")
+                result = worker.handle(payload=use.format({name: 1, key: 2}), key="k")
+                self.assertEqual(list(result), ["type", "error"])
+                self.assertIn(f"{name!r} and {key!r}", result["error"].splitlines()[0])
+        self.assertEqual(worker.output().count("is not a string"), 1)
+
+    def test_what_cannot_be_encoded_is_rejected_at_once(self) -> None:
+        worker = self.worker()
+        setup = "import datetime, decimal; circle = []; circle.append(circle); "
+        for use, what in ("reply = {}", "reply"), ("message.state['a'] = {}", "state"), ("message.send('/t/m', {})", "follow-up"):
+            for value in "decimal.Decimal(1)", "datetime.datetime.now()", "[float('nan')]", "{(1, 2): 3}", "'\\ud800'", "circle":
+                result = worker.handle(payload=setup + use.format(value), key="k")
+                self.assertIs(result.get("retry"), False, value)
+                self.assertIn(f"{what} cannot be encoded", result["error"])
+
+    def test_a_handler_can_end_its_worker(self) -> None:
+        for name in "SIGTERM", "SIGINT":
+            worker = self.worker()
+            self.assertEqual(worker.handle(payload=f"os.kill(os.getpid(), signal.{name})"), {"type": "done"})
+            self.assertEqual((worker.process.wait(SOON), worker.output()), (0, "cleaned up\n"))
+
+    def test_a_fork_ends_with_the_handler_and_says_nothing_to_the_node(self) -> None:
+        worker = self.worker()
+        program = "if pid := os.fork(): reply = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])\nelse: "
+        for code, status in [
+            ("sys.exit(7)", 7),
+            ("sys.exit()", 0),
+            ("sys.exit('why')", 1),
+            ("pass", 0),
+            ("1 / 0", 1),
+            ("raise pando.Reject", 1),
+            ("message.progress()", 0),
+            ("message.send('/t/m')", 1),
+        ]:
+            self.assertEqual(worker.handle(payload=program + code, asked=True), {"type": "done", "reply": str(status)}, code)
+        self.assertIn("ZeroDivisionError", worker.output())
+        self.assertNotIn("cleaned up", worker.output())
 
     def test_a_handler_can_retry_later_or_reject(self) -> None:
         worker = self.worker()
