@@ -1,7 +1,7 @@
 //! Tells the author of a new tree what the default restart budgets do, because systemd and Compose behave differently.
 
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{ChildSpec, Intensity, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{ChildSpec, Intensity, Pool, SupervisorSpec, TreeSpec, Work};
 
 /// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
 /// changes any budget gets none, because its author knows about budgets.
@@ -25,7 +25,7 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
 }
 
 fn spends_budget(child: &ChildSpec) -> bool {
-    !matches!(&child.work, Work::Process(process) if process.job.is_some())
+    !matches!(&child.work, Work::Process(process) | Work::Pool(Pool { process, .. }) if process.job.is_some())
 }
 
 /// Also collects the pools without a mailbox. Workers are left out, because their messages wait during a restart.
@@ -35,7 +35,10 @@ fn has_only_defaults(path: &Path, spec: &SupervisorSpec, pools: &mut Vec<Path>) 
             Work::Process(process) => process.intensity.is_none(),
             Work::Supervisor(below) => has_only_defaults(&path.child(&child.id), below, pools),
             Work::Pool(pool) => {
-                pools.extend((pool.count > 1 && pool.process.mailbox.is_none()).then(|| path.child(&child.id)));
+                pools.extend(
+                    (pool.count > 1 && pool.process.mailbox.is_none() && spends_budget(child))
+                        .then(|| path.child(&child.id)),
+                );
                 pool.intensity == Intensity::default()
             }
         })

@@ -54,6 +54,16 @@ impl SpecInput {
     }
 }
 
+/// Points to edition 2 if the file names no edition, and that one would change its meaning.
+pub fn hint_at_edition(sources: &SpecSources) {
+    if sources.has_old_defaults {
+        stderr::eprint_message(format_args!(
+            "pando: hint: add `edition = 2` at the top of the spec, so that retries outlast an outage; `edition = 1` \
+             keeps the old defaults"
+        ));
+    }
+}
+
 /// Leaves out the empty folders of small entries if the cluster cannot take them, so that such a spec still applies.
 pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
     if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {

@@ -154,9 +154,9 @@ pub fn whole(path: &Path, settled: &Settled) -> String {
             "{path} is stopped: nothing in it is meant to run; `pando tree {path}` shows what was stopped or has \
              ended\n"
         ),
-        // Nobody waits for a cron job, and only a failed one does not count as ready.
+        // Nobody waits for a cron job, or for a job that may fail after a revert.
         configured if settled.ready < configured => {
-            let failed = human::count((configured - settled.ready).into(), "failed cron job");
+            let failed = human::count((configured - settled.ready).into(), "failed or overdue job");
             format!("{path} is whole, except for {failed}: `pando job ls {path}` says why\n")
         }
         configured => format!("{path} is whole: {} of {configured} ready\n", settled.ready),
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn a_whole_tree_names_its_failed_cron_jobs() {
         let text = whole(&"/shop".parse().unwrap(), &Settled { whole: true, ..settled(1, None) });
-        assert_eq!(text, "/shop is whole, except for 1 failed cron job: `pando job ls /shop` says why\n");
+        assert_eq!(text, "/shop is whole, except for 1 failed or overdue job: `pando job ls /shop` says why\n");
     }
 
     #[test]

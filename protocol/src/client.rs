@@ -45,6 +45,7 @@ use self::numbering::Numbering;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
 use crate::types::added;
+use crate::types::codec::CodecError;
 use crate::types::ids::{ClientId, NodeName};
 use crate::types::message::{Answer, Call, Change, Channel, Reply, better};
 use crate::types::rejection::Rejection;
@@ -369,7 +370,10 @@ impl Client {
         }
         let endpoint = self.endpoints[index].clone();
         let answered = deadlines.wait(&connection, call, async {
-            let mut reader = frames::ask(&connection, Channel::Client, call).await?;
+            let mut reader = match frames::ask(&connection, Channel::Client, call).await {
+                Err(FrameError::Codec(CodecError::TooLarge { limit })) => return Ok(Err(too_large(limit))),
+                asked => asked?,
+            };
             reader.expect_answer::<Answer>().await
         });
         let failure = match answered.await {
@@ -487,6 +491,13 @@ impl Client {
 
 fn has_port(endpoint: &str) -> bool {
     endpoint.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+}
+
+fn too_large(limit: usize) -> Rejection {
+    Rejection::TooMany {
+        what: "the request has too many bytes and was not sent, so split it".into(),
+        limit: limit as u64,
+    }
 }
 
 /// Returns a rejection if the node at the other end of `connection` is too old to decode `call`.

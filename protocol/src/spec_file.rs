@@ -78,6 +78,8 @@ pub struct SpecSources {
     pub bundle: SpecBundle,
     /// The large files, folders, archives and images of the spec.
     pub packages: Vec<LocalPackage>,
+    /// Whether the file has no key `edition`, and the newest edition would change its meaning.
+    pub has_old_defaults: bool,
 }
 
 /// Options that let one spec file serve several environments.

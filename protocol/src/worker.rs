@@ -14,6 +14,7 @@
 pub(crate) mod child;
 mod client;
 mod effects;
+mod extensions;
 mod lines;
 mod outcome;
 mod repair;
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 pub use client::{Progress, SOCKET_VARIABLE, Worker, WorkerError};
 pub use effects::parse_follow_ups;
+pub use extensions::{Cancellations, Extensions};
 pub use lines::{Line, Lines};
 pub use outcome::{Failure, Reply};
 pub use testing::{TestMessage, TestOutcome};
@@ -46,3 +48,5 @@ pub const NONSENSE_IN_A_ROW: u32 = 10;
 pub const NONSENSE_IN_A_RUN: u32 = 100;
 /// The time limit from a worker's start until it reports `ready`, unless its spec has another readiness check.
 pub const READY_WITHIN: Duration = Duration::from_secs(10);
+/// The variable in which `pando work` gives its command the `handling_timeout`, in milliseconds.
+pub const TIMEOUT_VARIABLE: &str = "PANDO_HANDLING_TIMEOUT_MS";

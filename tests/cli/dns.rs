@@ -50,6 +50,7 @@ async fn long_empty_and_uncertain_answers_follow_the_standards() {
         answers(&format!("web.shop.pando -t {kind}"), &["NOERROR", "ANSWER: 0, AUTHORITY: 1", soa]);
     }
     answers("pando SOA", &["ANSWER: 1, AUTHORITY: 0", soa]);
+    answers("pando NS", &["ANSWER: 1, AUTHORITY: 0", "NS\tpando.\n", "IN\tA\t127."]);
     for missing in ["gone.shop.pando", "shop/web.pando", r"web\.shop.pando"] {
         answers(missing, &["NXDOMAIN", soa]);
     }

@@ -177,3 +177,14 @@ async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_wor
     assert!(pando(&cluster, "reload t/a").with_code(1).stderr.contains("/t/a/0 ended after its reload signal"));
     assert_eq!(cluster.row("/t/a/1").await.pid, second);
 }
+
+#[tokio::test]
+async fn a_child_can_trigger_the_watchdog_without_having_one() {
+    if !needs::programs(&["systemd-notify"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    let script = "systemd-notify --ready; systemd-notify WATCHDOG=trigger; exec sleep infinity";
+    apply(&cluster, script, "restart = 'temporary'\nready.notify = true").await;
+    assert!(first_ending(&cluster, "/t/a").await.message.contains("WATCHDOG=trigger"));
+}

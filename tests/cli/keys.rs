@@ -141,3 +141,25 @@ async fn the_status_names_a_paused_mailbox_and_its_overfull_target() {
     until_printed(&cluster, "state show k/actor alice", "next");
     until_metric(&cluster, "paused_for_room", 0.0).await;
 }
+
+#[tokio::test]
+async fn an_export_restores_state_and_outlasts_its_tree() {
+    let cluster = actors().await;
+    pando(&cluster, "ask k/actor a --key alice --id order-1").with_code(0);
+    assert!(pando(&cluster, "ask k/actor b --key bob --id order-1").with_code(4).stderr.contains("another key"));
+    pando(&cluster, "ask k/actor binary --key bob").with_code(0);
+    let export = printed(&cluster, "state ls k/actor");
+    spec_file(&cluster, "states.json", &export.to_string());
+    pando(&cluster, "state set k/idle states.json").with_code(0);
+    assert_eq!(printed(&cluster, "state ls k/idle"), export);
+
+    pando(&cluster, "ask k/actor b --key alice").with_code(0);
+    assert!(pando(&cluster, "state set k/actor states.json").with_code(2).stderr.contains("--yes"));
+    pando(&cluster, "state set k/actor states.json --yes").with_code(0);
+    assert_eq!(pando(&cluster, "ask k/actor c --key alice").stdout, "ac");
+
+    pando(&cluster, "delete k --dead-letter --wait").with_code(0);
+    until_printed(&cluster, "mailbox ls", "only the state of keys is left");
+    pando(&cluster, "delete k --purge --wait").with_code(0);
+    assert_eq!(printed(&cluster, "mailbox ls"), json!([]));
+}

@@ -15,6 +15,7 @@ mod containers;
 mod deploying;
 mod dev;
 mod dns;
+mod edition_2;
 mod exit_codes;
 mod failed_messages;
 mod from_child;

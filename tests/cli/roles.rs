@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 29] = [
+const READING: [&str; 30] = [
     "certs revoked",
     "spec t",
     "rebalance --dry-run",
@@ -33,12 +33,13 @@ const READING: [&str; 29] = [
     "schedule ls",
     "mailbox show /t/fed",
     "mailbox ls /t/fed --messages",
+    "mailbox ls /t/fed --key alice",
     "state ls /t/fed",
     "dead-letters ls /t/fed",
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 41] = [
+const CHANGING: [&str; 44] = [
     "certs revoke till",
     "apply t.toml",
     "delete t",
@@ -67,6 +68,9 @@ const CHANGING: [&str; 41] = [
     "state delete /t/fed --all --yes",
     "mailbox purge /t/fed --yes",
     "mailbox purge /t/fed --id x --yes",
+    "mailbox purge /t/fed --key alice --yes",
+    "mailbox retry /t/fed",
+    "state set /t/fed states.json",
     "dead-letters redrive /t/fed --id x",
     "dead-letters purge /t/fed --id x --yes",
     "node drain n1 --no-wait",
@@ -130,6 +134,7 @@ pub fn pando_as(cluster: &Cluster, holder: &str, node: &str, line: &str) -> Ran 
 async fn a_viewer_reads_everything_and_changes_nothing_whichever_node_it_asks() {
     let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
     spec_file(&cluster, "t.toml", &format!("{TREE}{FED}"));
+    spec_file(&cluster, "states.json", r#"{"key":"alice","state":"1"}"#);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
     pando(&cluster, "wait t").with_code(0);
     cluster.issue("eve", Role::Viewer);
@@ -171,6 +176,7 @@ async fn a_producer_is_refused_with_what_it_may_do_also_where_it_asks_for_a_stre
 async fn a_producer_sends_and_asks_and_does_nothing_else() {
     let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
     spec_file(&cluster, "t.toml", &format!("{TREE}{FED}"));
+    spec_file(&cluster, "states.json", r#"{"key":"alice","state":"1"}"#);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
     pando(&cluster, "wait t").with_code(0);
     cluster.issue("till", Role::Producer);

@@ -33,8 +33,15 @@ fn curl(url: &str, flags: &[&str]) -> (u16, String) {
 async fn an_operator_steers_under_their_own_name_but_runs_no_new_program() {
     let cluster = cluster_with(&["t"]).await;
     pando(&cluster, "certs --ca ca --operator olga --named-admin anna").with_code(0);
-    for line in ["tree", "restart /t/web", "scale /t/web 2", "node drain n2", "node undrain n2", "mailbox pause /t/web"]
-    {
+    for line in [
+        "tree",
+        "restart /t/web",
+        "scale /t/web 2",
+        "node drain n2",
+        "node undrain n2",
+        "mailbox retry /t/web",
+        "mailbox pause /t/web",
+    ] {
         pando_as(&cluster, "olga", "n2", line).with_code(0);
     }
     for line in

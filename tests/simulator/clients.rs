@@ -46,10 +46,11 @@ const CALL_LIMIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The crashing child spends its budget in about half of `seconds`.
-fn specs(seconds: u64) -> [String; 3] {
+fn specs(seconds: u64, edition: u8) -> [String; 3] {
     let tree = |name: &str, budget: u32, child: &str| {
         format!(
-            r#"name = "{name}"
+            r#"edition = {edition}
+            name = "{name}"
             intensity = {{ max_restarts = {budget}, within = "1h" }}
             when_spent = "hold"
             [[children]]
@@ -60,8 +61,11 @@ fn specs(seconds: u64) -> [String; 3] {
     };
     let pool =
         |id: &str, count: u32| format!("id = '{id}'\ncommand = ['{id}']\ncount = {count}\nplace.spread = 'host'\n");
-    let limits = format!("max_attempts = {MAX_ATTEMPTS}, max_node_losses = {MAX_NODE_LOSSES}");
-    let mailbox = format!("mailbox = {{ {limits}, retry_delay = '50ms', suspect_after = 100 }}");
+    let limits = match edition {
+        1 => format!("max_attempts = {MAX_ATTEMPTS}, retry_delay = '50ms'"),
+        _ => format!("max_crashes = {MAX_ATTEMPTS}"),
+    };
+    let mailbox = format!("mailbox = {{ {limits}, max_node_losses = {MAX_NODE_LOSSES}, suspect_after = 100 }}");
     [
         tree("site", 0, &pool("server", 3)),
         tree("mail", 0, &(pool("worker", 2) + &mailbox)),
@@ -98,7 +102,7 @@ impl Clients {
 
     pub fn apply_specs(&mut self, setup: &Setup, seconds: u64) {
         let optional = setup.parts.iter().filter_map(|part| part.spec(setup.web_start_ms));
-        for text in specs(seconds).into_iter().chain(optional) {
+        for text in specs(seconds, if setup.has(Part::Edition2) { 2 } else { 1 }).into_iter().chain(optional) {
             let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
             self.act(|client| insist(client, Change::Apply(spec)));
         }
@@ -176,7 +180,7 @@ impl Clients {
     pub fn deploy(&mut self, version: Option<u64>, extra: u64) {
         self.version = version.or(self.version);
         let env = self.version.map(|version| format!("env.VERSION = {version}")).unwrap_or_default();
-        let text = format!("{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}", specs(0)[0]);
+        let text = format!("{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}", specs(0, 1)[0]);
         let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
         self.act(async move |client| {
             if client.change(Change::Apply(spec), CALL_LIMIT).await.is_ok() && version.is_none() {

@@ -7,15 +7,15 @@ use pando_supervision::Cluster;
 
 use crate::books::Books;
 use crate::machine::Machine;
-use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, SECOND_MEMBER};
+use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, NODE_CRON, SECOND_MEMBER};
 use crate::surroundings::violate;
 
 #[derive(Default)]
 pub struct StartOrder {
     /// Whether the first member of the group has started since the last start of the second.
     has_first_started: bool,
-    /// The scheduled times for which the cron job has started.
-    cron_times: BTreeSet<u64>,
+    /// The scheduled times for which each cron job has started.
+    cron_times: BTreeSet<(String, u64)>,
 }
 
 impl StartOrder {
@@ -27,7 +27,7 @@ impl StartOrder {
                 DEPENDENT if !books.succeeded.contains(DEPENDENCY) => {
                     violate("a child waits for its dependency", format!("{path} starts before its job has succeeded"));
                 }
-                CRON_JOB => self.check_cron_run(incarnation, cluster),
+                job if job == CRON_JOB || job.starts_with(NODE_CRON) => self.check_cron_run(job, incarnation, cluster),
                 _ => {}
             }
         }
@@ -47,12 +47,12 @@ impl StartOrder {
         }
     }
 
-    fn check_cron_run(&mut self, incarnation: Incarnation, cluster: &Cluster) {
-        let path = CRON_JOB.parse().expect("a path");
+    fn check_cron_run(&mut self, job: &str, incarnation: Incarnation, cluster: &Cluster) {
+        let path = job.parse().expect("a path");
         let is_current = cluster.run(&path).is_some_and(|run| run.incarnation == incarnation);
         let time = cluster.process(&path).filter(|_| is_current).and_then(|process| process.occasion()?.time);
-        if time.is_some_and(|time| !self.cron_times.insert(time)) {
-            violate("a scheduled time runs once", format!("{CRON_JOB} repeats a run as incarnation {incarnation}"));
+        if time.is_some_and(|time| !self.cron_times.insert((job.into(), time))) {
+            violate("a scheduled time runs once", format!("{job} repeats a run as incarnation {incarnation}"));
         }
     }
 }

@@ -27,6 +27,7 @@ pub const KEPT: &str = "/kept/kept";
 pub const EVERY_NODE: &str = "/every-node/";
 pub const CRON_JOB: &str = "/cron/job";
 pub const CRON_EVERY_MS: u64 = 2_000;
+pub const NODE_CRON: &str = "/node-cron/";
 /// The children that are spawned from the template.
 pub const SPAWNED: [&str; 2] = ["/template/session/alice", "/template/session/bob"];
 
@@ -49,6 +50,10 @@ pub enum Part {
     Template,
     /// A pool on every node.
     EveryNode,
+    /// A cron job on every node, which skips the times for which it cannot start at once.
+    NodeCron,
+    /// The mailbox has the defaults of edition 2, so only `max_crashes` sets poison aside.
+    Edition2,
     /// The nodes run with `--network wan`.
     Wan,
     /// At the end, a backup is restored into a new cluster.
@@ -68,6 +73,8 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend(random.percent(8).then_some(Wan));
     let disaster = random.pick(&[Restore, Rollback, Twin]);
     parts.extend(random.percent(30).then_some(disaster));
+    parts.extend(random.percent(50).then_some(Edition2));
+    parts.extend(random.percent(30).then_some(NodeCron));
     parts
 }
 
@@ -108,7 +115,10 @@ impl Part {
             }
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
-            Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,
+            Self::NodeCron => {
+                job(300, "count = 'every_node'\ncron = '*/3 * * * * *'\nmissed = 'skip'\nmissed_after = '1s'")
+            }
+            Self::Edition2 | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,
         };
         Some(format!("name = '{}'\n{text}", self.name()))
     }
@@ -121,7 +131,7 @@ impl Part {
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,
-            Self::Cron | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => 0,
+            Self::Cron | Self::NodeCron | Self::Edition2 | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => 0,
         }
     }
 }

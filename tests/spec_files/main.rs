@@ -2,7 +2,9 @@
 
 mod checks_and_limits;
 mod deploying;
+mod editions;
 mod files;
+mod inherited;
 mod jobs;
 mod limits;
 mod mistakes;

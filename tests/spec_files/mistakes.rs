@@ -234,8 +234,8 @@ fn each_mistake_in_a_mailbox_has_its_place() {
     mailbox("prefetch = 0", (5, 24), "0", "from 1 to", None);
     mailbox("max_messages = 0", (5, 28), "0", "from 1 to", None);
     mailbox("max_bytes = \"sixty\"", (5, 25), "sixty", "expected a size with a unit", None);
-    mailbox("max_bytes = \"513MiB\"", (5, 25), "513MiB", "expected 1B to 512MiB", None);
-    mailbox("max_bytes = \"0B\"", (5, 25), "0B", "expected 1B to 512MiB", None);
+    mailbox("max_bytes = \"1025GiB\"", (5, 25), "1025GiB", "expected 1B to 1024GiB", None);
+    mailbox("max_bytes = \"0B\"", (5, 25), "0B", "expected 1B to 1024GiB", None);
     mailbox("suspect_after = 0", (5, 29), "0", "from 1 to", None);
     mailbox("max_node_losses = 0", (5, 31), "0", "from 1 to", None);
     mailbox("max_atempts = 1", (5, 13), "max_atempts", "unknown key", Some("max_attempts"));

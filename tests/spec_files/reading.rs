@@ -175,6 +175,7 @@ fn orders() -> ChildSpec {
         suspect_after: 6,
         max_node_losses: 3,
         hold_failed_keys: false,
+        max_crashes: None,
     };
     let process = ProcessSpec { mailbox: Some(mailbox), ..ProcessSpec::new(command(&["shop-orders"])) };
     let intensity = Intensity::Limited { max_restarts: 4, within: Duration::from_secs(20) };

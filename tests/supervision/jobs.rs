@@ -16,6 +16,10 @@ use pando_supervision::{Command, EndProof, EventKind, Stamp, backup, report};
 
 use super::leader_schedules::{self, JobHold};
 
+mod every_node;
+mod missed_times;
+mod reverts;
+
 const JOB: &str = "/t/j";
 
 /// A job with these keys, beside a server. The first crash that a budget pays for fails the tree.

@@ -15,6 +15,9 @@ use pando_supervision::mail::{Mailbox, deliveries, report};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES, backup};
 
+mod repairs;
+mod reused_ids;
+
 const WORKER: &str = "/t/w";
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, MAX_DEPTH, NodeName};
 use pando_protocol::mail::{
-    Letters, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD, MESSAGE_OVERHEAD,
-    NewMessage, Settlement, Word,
+    Letters, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MAILBOX_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
+    MESSAGE_OVERHEAD, NewMessage, Settlement, Word,
 };
 use pando_protocol::message::{Asked, Change, Write};
 use pando_protocol::rejection::Rejection;
@@ -94,7 +94,7 @@ fn settings_of_a_mailbox() {
     assert_limit(load, MAX_MESSAGES as usize, "1 to 10000000", |most| {
         with(MailboxSpec { max_messages: most as u32, ..MailboxSpec::default() })
     });
-    assert_limit(load, MAX_MAIL_BYTES as usize, "expected", |most| {
+    assert_limit(load, MAX_MAILBOX_BYTES as usize, "expected", |most| {
         with(MailboxSpec { max_bytes: most as u64, ..MailboxSpec::default() })
     });
     assert_limit(load, MAX_PREFETCH as usize, "1 to 10000", |most| {
@@ -145,6 +145,8 @@ fn bytes_of_all_mailboxes() {
     (1..MAX_MAIL_BYTES >> 20).for_each(|_| load.change(one_mebibyte.clone()));
     assert_limit(&mut load, 1 << 20, "all mailboxes together", |bytes| send(weighing(bytes)));
     assert_eq!(load.cluster.head.mail_bytes, MAX_MAIL_BYTES);
+    load.step(Command::NoteMailCapacity(MAX_MAIL_BYTES + (1 << 19)));
+    assert_limit(&mut load, 1 << 19, "all mailboxes together", |bytes| send(weighing(bytes)));
 }
 
 #[test]

@@ -12,6 +12,8 @@ use pando_simulation::mail::story::Story;
 use pando_simulation::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
+mod edition_2;
+
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {
     for _ in 0..seconds * 4 {

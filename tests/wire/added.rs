@@ -116,6 +116,8 @@ pub fn compare(golden: &mut Golden) {
         of_deploys(golden),
         of_suspect_nodes(golden),
         of_disks_and_problems(golden),
+        of_retries_and_states(golden),
+        of_missed_times(golden),
     ]
     .concat();
     golden.bytes(
@@ -219,6 +221,7 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         failed: 6,
         skipped: 7,
         is_skipping: false,
+        ..JobState::default()
     };
     golden.values("EventFacts", &event_facts());
     golden.values("JobTimeout", &[StopReason::Timeout]);
@@ -391,6 +394,55 @@ fn of_services() -> Vec<(String, Vec<u8>)> {
         line(382, |of: ProcessSpec| of.check_options, Some(Box::new(checks))),
         line(383, |of: Run| of.unready, Some(Box::new(FailingCheck { why: text(), since: time, is_stopped: false }))),
         line(384, |of: ProcessSpec| of.is_attached, true),
+    ]
+}
+
+fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::mail::{Letters, MessageFilter, Treatment, Word};
+    use pando_protocol::message::{Change, Query};
+    use pando_protocol::spec::{MailboxSpec, ReadyOptions};
+    use pando_supervision::Command;
+    use pando_supervision::parts::Part;
+    use pando_supervision::state::event_facts::EventFacts;
+
+    let (path, text) = (|| "/t/w".parse::<Path>().unwrap(), || String::from("text"));
+    let mut filter = MessageFilter::default();
+    (filter.key, filter.text, filter.awaits_retry) = (Some("alice".into()), Some(text()), true);
+    let treat = |treatment| Change::TreatWaiting { of: path(), numbers: vec![300], treatment };
+    golden.values("MatchingMessages", &[Query::messages(path(), filter, 300, 2, true)]);
+    golden.values("TreatWaiting", &[Treatment::Retry, Treatment::Purge].map(treat));
+    golden.values("SetStates", &[Change::SetStates { of: path(), states: vec![(text(), "7".into())] }]);
+    golden.values("HungAndCapacity", &[(Word::Hung { error: text() }, Command::NoteMailCapacity(300))]);
+    golden.values("MailEvents", &[EventFacts::StatesSet { count: 300 }, EventFacts::MessagesRetried { count: 300 }]);
+    vec![
+        line(490, |of: MailboxSpec| of.max_crashes, Some(300)),
+        line(491, |of: mail::FailureRecord| of.crashes, 300),
+        line(492, |of| if let Part::EndedId(.., key) = of { key } else { None }, Some(300)),
+        line(493, |of: Letters| of.key, Some(text())),
+        line(494, |of: Head| of.mail_capacity, 300),
+        line(495, |of: ReadyOptions| of.within, Some(Duration::from_millis(1_500))),
+    ]
+}
+
+fn of_missed_times(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::job::{JobAction, JobSpec};
+    use pando_supervision::cluster::{JobExcuse, JobStart, JobState, StopReason};
+    use pando_supervision::state::event_facts::EventFacts;
+    use pando_supervision::state::schedules::{LaterTimes, Schedule, ScheduleStep};
+    use pando_supervision::state::spec_history::KeptSpec;
+
+    golden.values("MissedTimes", &[(JobAction::RunFor(300), StopReason::Skipped, EventFacts::JobMissed { time: 300 })]);
+    vec![
+        line(500, |of: JobSpec| of.is_dropped, true),
+        line(501, |of: JobState| of.start, JobStart::Requested),
+        line(501, |of: JobState| of.start, JobStart::Dropped),
+        line(502, |of: JobState| of.excuse, JobExcuse::Granted),
+        line(502, |of: JobState| of.excuse, JobExcuse::Used),
+        line(503, |of: KeptSpec| of.succeeded_jobs, ["/t/j".parse::<Path>().unwrap()].into_iter().collect()),
+        line(504, |of: Schedule| of.missed_at, Some(300)),
+        line(505, |of: Schedule| of.is_paused, true),
+        line(506, |of: ScheduleStep| of.later, Some(LaterTimes { count: 2, last: [300, 301] })),
+        line(507, |of: JobState| of.first_time, 300),
     ]
 }
 

@@ -13,7 +13,7 @@ use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::spec_input::{SpecInput, fit_to_rules, keep_sizes, warn_about_labels};
+use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
 use crate::values::LeftoverFlags;
 use crate::waiting::WaitLimit;
 use crate::{advice, differences, human, output, stderr, waiting};
@@ -45,6 +45,7 @@ impl ApplyCommand {
     /// Applies the file.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
+        hint_at_edition(&sources);
         with(target, async |connection| {
             fit_to_rules(connection, &mut sources).await?;
             if self.dry_run {

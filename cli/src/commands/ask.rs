@@ -1,5 +1,7 @@
 //! `pando ask`: sends a message, and waits for the worker's reply.
 
+mod in_handler;
+
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,9 +44,10 @@ pub struct AskCommand {
     file: Option<PathBuf>,
     #[command(flatten)]
     labels: Labels,
-    /// How long to wait for the reply, from the start of the command
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = human::parse_duration)]
-    timeout: Duration,
+    /// How long to wait for the reply, from the start of the command [default: 30s, but under `pando work` at most half
+    /// of the handling_timeout]
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    timeout: Option<Duration>,
     /// Exit as soon as an attempt fails or its worker dies. The message is still retried. A message that is only given
     /// back, because of a stop or a drain, does not count as a failure
     #[arg(long)]
@@ -57,7 +60,9 @@ impl AskCommand {
         let begun = Instant::now();
         let Self { path, text, file, labels, timeout, fail_fast } = self;
         let message = labels.message(content::payload(text, file.as_deref())?)?;
+        let timeout = timeout.unwrap_or_else(in_handler::default_timeout);
         if let Some(node) = sender::own_node(target).await? {
+            in_handler::refuse_own_key(&path, &message)?;
             let mut options = AskOptions::from(timeout);
             options.fail_fast = fail_fast;
             return node.ask(path.as_str(), message, options).await?.map_or(Ok(()), |reply| print(&reply));

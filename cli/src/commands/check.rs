@@ -4,7 +4,7 @@ use clap::Args;
 use pando_protocol::ids::Path;
 
 use crate::exit::Failure;
-use crate::spec_input::SpecInput;
+use crate::spec_input::{SpecInput, hint_at_edition};
 use crate::{advice, human, output, stderr};
 
 /// Checks a spec file and the files that it names; needs no cluster
@@ -19,7 +19,9 @@ pub struct CheckCommand {
 impl CheckCommand {
     /// Checks the file.
     pub fn run(self) -> Result<(), Failure> {
-        let spec = self.input.read()?.bundle.spec;
+        let sources = self.input.read()?;
+        hint_at_edition(&sources);
+        let spec = sources.bundle.spec;
         for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
             stderr::eprint_message(format_args!("pando: warning: {text}"));
         }

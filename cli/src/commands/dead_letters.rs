@@ -69,14 +69,17 @@ struct DeadLetterFilter {
     #[arg(long, value_name = "TIME", value_parser = pando_protocol::timestamp::since)]
     since: Option<Duration>,
     /// Only dead letters with this text in their reason, in an error, or in a worker's last output
-    #[arg(long)]
+    #[arg(long, visible_alias = "error")]
     text: Option<String>,
+    /// Only dead letters with this key
+    #[arg(long)]
+    key: Option<String>,
 }
 
 impl DeadLetterFilter {
     fn letters(&self) -> Letters {
-        let Self { path: _, since: _, ids, cause, worker, older_than, text } = self.clone();
-        Letters { ids, cause, worker, older_than, text }
+        let Self { path: _, since: _, ids, cause, worker, older_than, text, key } = self.clone();
+        Letters { ids, cause, worker, older_than, text, key }
     }
 
     /// The cluster applies all filters except `--since`.

@@ -1,5 +1,6 @@
 //! `pando job`: children that run to their end, once or on a schedule.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use clap::{Args, Subcommand};
 use pando_protocol::cron::CronTimes;
 use pando_protocol::ids::Path;
 use pando_protocol::job::{JobAction, JobRow};
-use pando_protocol::message::{Change, Freshness};
+use pando_protocol::message::{Change, Difference, Freshness};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::schedule::describe_due;
-use pando_protocol::spec::{MAX_TIME, ProcessSpec, TreeSpec, Work};
+use pando_protocol::spec::{MAX_TIME, Pool, ProcessSpec, TreeSpec, Work};
 use pando_protocol::view::{NodeRow, NodeState};
 use tokio::time::Instant;
 
@@ -46,6 +47,10 @@ enum JobSubcommand {
         /// The job
         #[arg(value_parser = values::path)]
         path: Path,
+        /// Make up for this past time of a cron job, which the run gets in PANDO_SCHEDULED_FOR; it is in UTC unless it has an
+        /// offset, as in 2026-12-24T03:00+01:00
+        #[arg(long = "for", value_name = "TIME", value_parser = pando_protocol::timestamp::of_run)]
+        time: Option<u64>,
         /// Wait for the result, and fail unless the run succeeds
         #[arg(long)]
         wait: bool,
@@ -53,7 +58,7 @@ enum JobSubcommand {
         #[arg(long, value_name = "DURATION", value_parser = human::parse_duration, requires = "wait")]
         timeout: Option<Duration>,
     },
-    /// Lets the times of a cron job pass; a run that has begun goes on
+    /// Lets the times of a cron job pass; a run that has begun goes on, and one that waits to start is dropped
     Pause {
         /// The job
         #[arg(value_parser = values::path)]
@@ -72,9 +77,12 @@ impl JobCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             JobSubcommand::Ls { path, reading } => list(connection, path, reading).await,
-            JobSubcommand::Run { path, wait: true, timeout } => run_and_wait(connection, &path, timeout).await,
-            JobSubcommand::Run { path, .. } => {
-                connection.change(Change::Job(path.clone(), JobAction::Run)).await?;
+            JobSubcommand::Run { path, time, wait, timeout } => {
+                let change = Change::Job(path.clone(), time.map_or(JobAction::Run, JobAction::RunFor));
+                if wait {
+                    return run_and_wait(connection, &path, change, timeout).await;
+                }
+                connection.change(change).await?;
                 output::emit(&format!("{path} starts a run: `pando logs {path} --follow` shows its output\n"))
             }
             JobSubcommand::Pause { path } => {
@@ -102,31 +110,56 @@ async fn list(connection: &Connection, path: Option<Path>, reading: Reading) -> 
     reading.judge(&read.view)
 }
 
-async fn run_and_wait(connection: &Connection, path: &Path, timeout: Option<Duration>) -> Result<(), Failure> {
+/// Starts a job, or that of every node, and waits until all those runs have ended.
+async fn run_and_wait(
+    connection: &Connection,
+    path: &Path,
+    change: Change,
+    timeout: Option<Duration>,
+) -> Result<(), Failure> {
     let started = Instant::now();
-    let before = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.value.pop();
-    let (succeeded, failed) = before.map_or((0, 0), |job| (job.succeeded, job.failed));
-    connection.change(Change::Job(path.clone(), JobAction::Run)).await?;
+    let by_path = |jobs: Vec<JobRow>| BTreeMap::from_iter(jobs.into_iter().map(|job| (job.path.clone(), job)));
+    let before = by_path(connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.value);
+    let counts = |path: &Path| before.get(path).map_or((0, 0), |job| (job.succeeded, job.failed));
+    let runs = connection.change(change).await?.differences;
     let what = format!("the run of {path}");
     let ended = waiting::until(&what, started, timeout.unwrap_or(MAX_TIME), async || {
-        let mut read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
-        Ok(match read.value.pop() {
-            _ if !read.view.confirmed => WaitProgress::Unsure(unconfirmed(&read.view)),
-            Some(job) if job.active && (job.succeeded, job.failed) == (succeeded, failed) => {
-                WaitProgress::NotYet("it has not ended yet".into())
-            }
-            job => WaitProgress::There(job),
+        let read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
+        let jobs = by_path(read.value);
+        let goes_on = |job: &JobRow| job.active && (job.succeeded, job.failed) == counts(&job.path);
+        Ok(if !read.view.confirmed {
+            WaitProgress::Unsure(unconfirmed(&read.view))
+        } else if runs.iter().any(|run| jobs.get(&run.path).is_some_and(goes_on)) {
+            WaitProgress::NotYet("it has not ended yet".into())
+        } else {
+            WaitProgress::There(jobs)
         })
     });
-    match ended.await? {
-        Some(job) if job.failed > failed => {
-            let why = job.problem.unwrap_or_else(|| "the run has failed".into());
-            Err(Failure::failed(anyhow!("{path}: {why}; `pando logs {path}` shows its output")))
+    let jobs = ended.await?;
+    let mut failures = Vec::new();
+    for Difference { path, .. } in &runs {
+        let (succeeded, failed) = counts(path);
+        match jobs.get(path) {
+            Some(job) if job.failed > failed => {
+                let why = job.problem.as_deref().unwrap_or("the run has failed");
+                failures.push(format!("{path}: {why}; `pando logs {path}` shows its output"));
+            }
+            Some(job) if job.succeeded > succeeded => {
+                output::emit(&format!(
+                    "{path} has succeeded after {}\n",
+                    human::millis(job.last_duration_ms.unwrap_or(0))
+                ))?;
+            }
+            Some(_) => failures.push(format!("the run of {path} was stopped: `pando history {path}` says why")),
+            None => failures.push(format!("{path} is gone: `pando events` says how its run ended")),
         }
-        Some(job) if job.succeeded > succeeded => {
-            output::emit(&format!("{path} has succeeded after {}\n", human::millis(job.last_duration_ms.unwrap_or(0))))
+    }
+    match failures.as_slice() {
+        [] => Ok(()),
+        [only] => Err(Failure::failed(anyhow!("{only}"))),
+        [first, others @ ..] => {
+            Err(Failure::failed(anyhow!("{first}; {} more did not succeed: see `pando job ls {path}`", others.len())))
         }
-        _ => Err(Failure::failed(anyhow!("the run of {path} was stopped: `pando history {path}` says why"))),
     }
 }
 
@@ -170,7 +203,9 @@ impl NextTimes {
     /// Finds the cron jobs of `spec`.
     pub fn of(spec: &TreeSpec) -> Self {
         let jobs = spec.children().into_iter().filter_map(|(path, child)| match &child.work {
-            Work::Process(process) if process.cron().is_some() => Some((path, process.clone())),
+            Work::Process(process) | Work::Pool(Pool { process, .. }) if process.cron().is_some() => {
+                Some((path, process.clone()))
+            }
             _ => None,
         });
         Self(jobs.collect())
@@ -192,7 +227,11 @@ impl NextTimes {
             }
         }
         let now = human::now();
-        let line = |(path, spec): &(Path, Arc<ProcessSpec>)| match known.iter().find(|job| job.path == *path) {
+        let line = |(path, spec): &(Path, Arc<ProcessSpec>)| match known
+            .iter()
+            .filter(|job| job.path.is_within(path))
+            .min_by_key(|job| job.stopped)
+        {
             Some(job) if job.paused => Some(format!("{path} stays paused until `pando job resume {path}`\n")),
             Some(job) if job.stopped => Some(format!("{path} is stopped, so it does not run at its times\n")),
             _ => {

@@ -2,6 +2,7 @@
 
 mod messages;
 pub mod rows;
+mod selection;
 mod wait;
 
 use anyhow::anyhow;
@@ -9,6 +10,7 @@ use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, Freshness};
 
+use self::selection::FilterFlags;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -48,14 +50,17 @@ struct One {
 #[derive(Debug, Subcommand)]
 enum MailboxSubcommand {
     /// Lists all mailboxes, those at and below a path, or the messages of one
+    #[command(group = clap::ArgGroup::new("listed").args(["messages", "key", "error"]).multiple(true))]
     Ls {
         #[command(flatten)]
         selection: MailboxSelection,
         /// List the messages of the mailbox at PATH that wait or are in flight; JSON holds their whole payloads
         #[arg(long, requires = "path")]
         messages: bool,
-        /// With --messages: list only the oldest N
-        #[arg(long, value_name = "N", requires = "messages")]
+        #[command(flatten)]
+        which: FilterFlags,
+        /// List only the oldest N messages
+        #[arg(long, value_name = "N", requires = "listed")]
         limit: Option<u32>,
     },
     /// Shows a message that is scheduled, waits or is in flight, with its payload and its attempts
@@ -79,13 +84,25 @@ enum MailboxSubcommand {
     Pause(One),
     /// Lets a paused mailbox hand out messages again
     Resume(One),
+    /// Ends the delay of messages that wait for a retry; their attempts still count
+    Retry {
+        #[command(flatten)]
+        one: One,
+        /// Retry only the message with this id; repeatable
+        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error"])]
+        ids: Vec<String>,
+        #[command(flatten)]
+        which: FilterFlags,
+    },
     /// Deletes the waiting messages; dead letters, scheduled messages and messages that workers hold are kept
     Purge {
         #[command(flatten)]
         one: One,
         /// Delete only the waiting message with this id; repeatable
-        #[arg(long = "id", value_name = "ID")]
+        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error"])]
         ids: Vec<String>,
+        #[command(flatten)]
+        which: FilterFlags,
         /// Confirm the purge; it cannot be undone
         #[arg(long)]
         yes: bool,
@@ -99,9 +116,15 @@ impl MailboxCommand {
             None => selection(target, self.selection).await,
             Some(MailboxSubcommand::Ls {
                 selection: MailboxSelection { path: Some(path), reading },
-                messages: true,
+                messages,
+                which,
                 limit,
-            }) => with(target, async |connection| messages::list(connection, &path, limit, reading).await).await,
+            }) if messages || which.is_given() => {
+                with(target, async |connection| {
+                    messages::list(connection, &path, &which.filter(), limit, reading).await
+                })
+                .await
+            }
             Some(MailboxSubcommand::ShowMessage { one, id, reading }) => {
                 with(target, async |connection| messages::show(connection, one.path, id, reading).await).await
             }
@@ -118,7 +141,13 @@ impl MailboxCommand {
                 let (done, same) = (format!("{path} is resumed\n"), format!("{path} is not paused\n"));
                 change(target, Change::Resume(path), done, same).await
             }
-            Some(MailboxSubcommand::Purge { one, ids, yes }) => {
+            Some(MailboxSubcommand::Retry { one, ids, which }) => {
+                with(target, async |connection| selection::retry(connection, &one.path, ids, which).await).await
+            }
+            Some(MailboxSubcommand::Purge { one, which, yes, .. }) if which.is_given() => {
+                with(target, async |connection| selection::purge(connection, &one.path, which, yes).await).await
+            }
+            Some(MailboxSubcommand::Purge { one, ids, yes, .. }) => {
                 with(target, async |connection| purge(connection, one.path, ids, yes).await).await
             }
         }

@@ -1,5 +1,8 @@
 //! `pando state`: the keys of a mailbox and their state.
 
+mod export;
+mod set;
+
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
@@ -15,7 +18,7 @@ use crate::message_text::preview;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::{human, values};
 
-/// Lists, shows or deletes the state of keys
+/// Lists, shows, sets or deletes the state of keys
 ///
 /// Each key of a mailbox can have a state. A worker gets it with every message of that key, and may replace it. To give
 /// a message a key, use `pando send --key`.
@@ -48,6 +51,7 @@ enum StateSubcommand {
         #[command(flatten)]
         reading: Reading,
     },
+    Set(set::SetStates),
     /// Deletes the state of keys for good; their messages are kept
     ///
     /// Nothing is deleted if a named key has no state, or if a worker holds a message of one of the keys. If a key is
@@ -71,13 +75,14 @@ enum StateSubcommand {
 }
 
 impl StateCommand {
-    /// Lists, shows or deletes.
+    /// Lists, shows, sets or deletes.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             StateSubcommand::Ls { path, limit, reading } => {
                 list(connection, &path, limit.unwrap_or(u32::MAX), reading).await
             }
             StateSubcommand::Show { path, key, reading } => show(connection, &path, &key, reading).await,
+            StateSubcommand::Set(set) => set.run(connection).await,
             StateSubcommand::Delete { path, keys, all, yes } => {
                 delete(connection, &path, (!all).then_some(keys), yes).await
             }

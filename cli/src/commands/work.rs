@@ -8,6 +8,7 @@
 
 mod effects;
 mod handler;
+mod killing;
 mod memory_file;
 mod pipes;
 pub(super) mod program;
@@ -17,7 +18,7 @@ use std::cell::OnceCell;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::worker::{self, Delivery, Worker, WorkerError};
+use pando_protocol::worker::{self, Cancellations, Delivery, Worker, WorkerError};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::handler::Handled;
@@ -47,8 +48,9 @@ const DESCRIPTORS_BESIDE: u64 = 320;
 /// {"to":"/shop/mail","payload":"hello"} to the file in PANDO_SEND. Both take effect only with exit code 0. To choose
 /// the delay of a retry, write a duration such as 30s to the file in PANDO_RETRY_AFTER before the command fails.
 ///
-/// A command that runs longer than the mailbox's handling_timeout (30s by default) is killed. To report progress and
-/// restart that timeout, it touches or writes to the file in PANDO_PROGRESS: touch "$PANDO_PROGRESS"
+/// A command that runs longer than the mailbox's handling_timeout (30s by default) is killed, and the other commands
+/// keep running. To report progress and restart that timeout, it touches or writes to the file in PANDO_PROGRESS:
+/// touch "$PANDO_PROGRESS"
 #[derive(Debug, Args)]
 pub struct WorkCommand {
     /// How many messages are worked on at once; the mailbox's prefetch (16 by default) must be at least as high
@@ -66,9 +68,11 @@ impl WorkCommand {
         program::check(&command[0]).map_err(Failure::usage)?;
         allow_descriptors(u64::from(concurrency) * DESCRIPTORS_EACH + DESCRIPTORS_BESIDE);
         let worker = Worker::connect().await.map_err(ended)?;
-        let worker = worker.starts(true).prefetch(concurrency).concurrency(concurrency as usize);
+        let mut worker = worker.starts(true).timeouts().prefetch(concurrency).concurrency(concurrency as usize);
+        // If only one command runs, the node may as well kill the whole worker. That also finds its daemons.
+        let cancellations = if concurrency > 1 { worker.cancellations() } else { Cancellations::default() };
         let (progress, broken) = (worker.progress(), OnceCell::new());
-        let handle = async |delivery: Delivery| match handler::run(&command, &delivery, || {
+        let handle = async |delivery: Delivery| match handler::run(&command, &delivery, &cancellations, || {
             progress.say(&delivery.message.id);
         })
         .await

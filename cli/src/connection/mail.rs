@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::{KeyRow, KeySummary};
-use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageRow, NewMessage, Sent};
+use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageFilter, MessageRow, NewMessage, Sent};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -66,12 +66,13 @@ impl Connection {
     pub async fn messages(
         &self,
         of: Path,
+        filter: &MessageFilter,
         after: u64,
         limit: u32,
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
-        self.page(Query::Messages { of, after, limit, whole }, after == 0, freshness, messages).await
+        self.page(Query::messages(of, filter.clone(), after, limit, whole), after == 0, freshness, messages).await
     }
 
     /// A page of the scheduled messages, after this due time and number.

@@ -39,6 +39,9 @@ impl Api {
             self.accept_relayed(caller)?;
         }
         self.ensure_may_call(caller, &call).await?;
+        if let Some(within) = &caller.within {
+            Box::pin(self.check_reverts(caller, within, &mut call)).await?;
+        }
         caller.sign(&mut call);
         if !call.is_stream() {
             return self.answer_once(call).await.map_err(|refusal| self.peers.cluster_id_check().explain(refusal));

@@ -47,6 +47,7 @@ pub mod read_queue;
 mod relay;
 mod replies;
 pub mod reports;
+mod revert_rights;
 mod serve;
 mod signal;
 mod silent_voters;

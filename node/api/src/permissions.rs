@@ -15,6 +15,7 @@
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::files::FileCall;
 use pando_protocol::ids::{ClientId, NodeName, Path};
+use pando_protocol::mail::Treatment;
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
@@ -154,6 +155,7 @@ fn read_path(query: &Query) -> Option<Path> {
         }
         Query::Moves(MoveGoal::Rebalance(path)) => path.clone(),
         Query::Messages { of, .. }
+        | Query::MatchingMessages { of, .. }
         | Query::Message { of, .. }
         | Query::Scheduled { of, .. }
         | Query::DeadLetters { of, .. }
@@ -192,6 +194,8 @@ fn changed_path(change: &Change) -> Option<Path> {
         | Operation::PurgeDead { from: path, .. }
         | Operation::CancelScheduled { from: path, .. }
         | Operation::DeleteStates { from: path, .. }
+        | Operation::SetStates { of: path, .. }
+        | Operation::TreatWaiting { of: path, .. }
         | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
         _ => None,
     }
@@ -279,6 +283,7 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Spec { with_secrets: false, .. }
             | Query::Mailboxes(_)
             | Query::Messages { .. }
+            | Query::MatchingMessages { .. }
             | Query::Message { .. }
             | Query::Keys { .. }
             | Query::Key { .. }
@@ -321,6 +326,7 @@ fn access_for_change(change: &Change) -> Access {
         | Operation::Planned(PlannedChange::Move(_))
         | Operation::Pause(_)
         | Operation::Resume(_)
+        | Operation::TreatWaiting { treatment: Treatment::Retry, .. }
         | Operation::Redrive { .. } => Access::Operate,
         Operation::Apply(..)
         | Operation::Delete(..)
@@ -333,6 +339,8 @@ fn access_for_change(change: &Change) -> Access {
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
         | Operation::DeleteStates { .. }
+        | Operation::SetStates { .. }
+        | Operation::TreatWaiting { treatment: Treatment::Purge, .. }
         | Operation::PurgeMessages { .. }
         | Operation::PurgeWaiting(_) => Access::Administer,
         Operation::Send { .. } => Access::Produce,

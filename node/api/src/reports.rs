@@ -73,6 +73,10 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::Messages { of, after, limit, whole } => {
             Found::Messages(mail::report::messages(cluster, &of, mail::report::Page { after, limit, whole })?)
         }
+        Query::MatchingMessages { of, filter, after, limit, whole } => {
+            let page = mail::report::Page { after, limit, whole };
+            Found::Messages(mail::report::matching_messages(cluster, &of, &filter, page)?)
+        }
         Query::Message { of, id } => Found::Messages(vec![mail::report::message(cluster, &of, &id)?]),
         Query::Scheduled { of, after: (due, after), limit, whole } => {
             Found::Messages(mail::report::scheduled(cluster, &of, due, mail::report::Page { after, limit, whole })?)
@@ -149,7 +153,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         Query::Scheduled { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.scheduled.messages.len() > FEW)
         }
-        Query::Messages { of, .. } => {
+        Query::Messages { of, .. } | Query::MatchingMessages { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.messages.len() > FEW)
         }
         Query::DeadLetters { of, .. } => {

@@ -6,19 +6,20 @@ mod capacities;
 use std::collections::BTreeSet;
 
 use pando_node_host::memory::Capacity;
+use pando_protocol::added::LARGE_MAILBOXES;
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::codec;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{ClientId, NodeName};
-use pando_protocol::mail::NewMessage;
+use pando_protocol::mail::{MAX_MAIL_BYTES, NewMessage};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, TreeSpec, Work};
-use pando_supervision::Cluster;
 use pando_supervision::state::on_demand::SpawnedValues;
 use pando_supervision::tree::revert::spec_to_restore;
+use pando_supervision::{Cluster, Command};
 
 pub use self::capacities::{Capacities, MEMBER_BYTES, weight};
 
@@ -95,6 +96,18 @@ pub fn is_memory_short(cluster: &Cluster, capacities: &Capacities) -> bool {
     !fits_messages(cluster, 0, &capacities.smallest(cluster).1)
 }
 
+/// The command that tells the rules for how many bytes of messages the voters have memory, if that has changed by much.
+/// While the mailboxes hold little, the rules need not know.
+pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Command> {
+    let matters = cluster.head.mail_bytes >= MAX_MAIL_BYTES / 4 || cluster.restore.is_some();
+    if !matters || cluster.head.rules < LARGE_MAILBOXES.since {
+        return None;
+    }
+    let beside_mail = weight(cluster) - cluster.head.mail_bytes;
+    let capacity = capacities.smallest(cluster).1.now.saturating_sub(beside_mail).max(MAX_MAIL_BYTES);
+    (capacity.abs_diff(cluster.mail_capacity()) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
+}
+
 fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
     weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS_ADMITTED_BYTES
 }
@@ -142,6 +155,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
                 staged.members.len() as u64 * MEMBER_BYTES + staged.mail.values().map(|one| one.bytes).sum::<u64>()
             }),
         },
+        Operation::SetStates { of, states } => cluster.mailbox(of).map_or(0, |mailbox| mailbox.growth_by(states)),
         Operation::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
         }
@@ -165,6 +179,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
+        | Operation::TreatWaiting { .. }
         | Operation::PurgeMessages { .. }
         | Operation::DeleteStates { .. }
         | Operation::PurgeWaiting(_) => 0,

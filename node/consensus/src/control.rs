@@ -328,6 +328,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::Penalize { .. }
         | Command::SkipNumbers(_)
         | Command::NoteLease(_)
+        | Command::NoteMailCapacity(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)

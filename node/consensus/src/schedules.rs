@@ -2,12 +2,16 @@
 
 use pando_protocol::added::OWED_TIMES;
 use pando_protocol::cron::CronTimes;
-use pando_protocol::spec::Missed;
-use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
+use pando_protocol::spec::{Missed, ScheduleSpec};
+use pando_supervision::state::schedules::{
+    LaterTimes, NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason,
+};
 use pando_supervision::{Cluster, Command};
 
 /// The most cron schedules that one log entry fires or advances. Further due schedules follow in the next entries.
 const STEPS_AT_ONCE: usize = 100;
+/// The leader counts this many missed times of a job one by one. It estimates the rest, so that the log does not stall.
+const COUNTED_TIMES: usize = 200;
 /// If the wall clock goes back by more than these three hours, cron schedules continue from the new time, as in Vixie
 /// cron. Otherwise a schedule that once fired under a wrong date far in the future would stay silent until that date.
 const CORRECTION_MILLIS: u64 = 3 * 3_600_000;
@@ -37,7 +41,8 @@ impl JobHold {
 /// The wall-clock time at which the next scheduled message or cron schedule is due. Cron jobs may be postponed until
 /// `hold`, the time before which a new leader avoids starting them.
 pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
-    let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due);
+    let missed = cluster.timetable.by_missed.get_min().map(|(at, _)| *at);
+    let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due).into_iter().chain(missed).min();
     for (due, id) in &cluster.timetable.by_due {
         if first.is_some_and(|first| first <= *due) {
             break;
@@ -88,5 +93,22 @@ fn step(id: &ScheduleId, schedule: &Schedule, now: u64, keeps_times: bool) -> Sc
     let next = CronTimes::new(&spec.cron, &spec.zone).and_then(|times| times.after(handled));
     let next = next.map_or_else(|error| NextTime::Failed(error.to_string()), NextTime::At);
     let failed_at = if keeps_times && matches!(next, NextTime::Failed(_)) { now } else { 0 };
-    ScheduleStep { id: id.clone(), from, to: SchedulePosition { handled, next, failed_at }, reason }
+    let later = match reason {
+        StepReason::Missed(first) if id.is_of_job && spec.missed == Missed::Skip => later_times(spec, first, handled),
+        _ => None,
+    };
+    ScheduleStep { id: id.clone(), from, to: SchedulePosition { handled, next, failed_at }, reason, later }
+}
+
+/// The times of a schedule after `first` and up to `end`, if there are any.
+fn later_times(spec: &ScheduleSpec, first: u64, end: u64) -> Option<LaterTimes> {
+    let times = CronTimes::new(&spec.cron, &spec.zone).ok()?;
+    let all = std::iter::successors(Some(first), |time| times.after(*time).ok().filter(|next| *next <= end));
+    let counted: Vec<u64> = all.take(COUNTED_TIMES).collect();
+    let last: [u64; 2] = *counted.last_chunk()?;
+    let mut count = counted.len() as u64 - 1;
+    if counted.len() == COUNTED_TIMES {
+        count = count * (end - first) / (last[1] - first);
+    }
+    Some(LaterTimes { count, last })
 }

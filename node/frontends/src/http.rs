@@ -13,6 +13,7 @@ mod health;
 mod listener;
 mod problem;
 mod rate;
+mod text_format;
 mod tls;
 mod v1;
 

@@ -138,6 +138,11 @@ struct Reaper<'a> {
     killed: bool,
     /// Whether a client is attached to the run's streams. Only such a run gets a standard input.
     is_attached: bool,
+    /// Whether the run handles messages. Its subprocesses get the stop signal only when the main process has ended, so
+    /// that a running handler can finish.
+    is_worker: bool,
+    /// Whether the main process of a worker has received the stop signal.
+    is_main_stopped: bool,
 }
 
 impl<'a> Reaper<'a> {
@@ -168,6 +173,8 @@ impl<'a> Reaper<'a> {
             kill_at: None,
             killed: false,
             is_attached: setup.output.len() > 2,
+            is_worker: setup.order.run.probe == 0 && setup.order.confinement.worker_socket.is_some(),
+            is_main_stopped: false,
         })
     }
 
@@ -356,6 +363,13 @@ impl<'a> Reaper<'a> {
     /// During a stop, sends the stop signal to each process group that has not received it yet.
     fn send_stop_signal(&mut self) {
         let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
+        if self.is_worker && self.status.is_none() {
+            if !std::mem::replace(&mut self.is_main_stopped, true) {
+                self.send_signal(signal);
+                let _ = sys::signal_group(self.main, libc::SIGCONT);
+            }
+            return;
+        }
         for group in self.groups() {
             if self.stopped_groups.insert(group) {
                 let _ = sys::signal_group(group, i32::from(signal.0));

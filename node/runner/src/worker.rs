@@ -9,6 +9,7 @@
 //! never waits for the worker. While the cluster has not confirmed enough of the earlier results, the task stops
 //! reading, so the worker may have to wait. The worker's timeouts are paused during that time.
 
+pub mod limits;
 pub mod socket;
 pub mod state;
 mod window;
@@ -27,8 +28,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
+use self::limits::WorkerLimits;
 use self::socket::WorkerSocket;
-use self::state::{Outputs, WorkerLimits, WorkerState};
+use self::state::{Outputs, WorkerState};
 use crate::messages::{Reporter, RunReport};
 
 /// The most bytes in one read.

@@ -36,7 +36,10 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     let takes_step = takes_step && !matches!(command, Command::RestartCountdowns);
     // Cluster time never goes back, even if the clock of the leader lags.
     cluster.head.now = cluster.head.now.max(stamp.at);
-    let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
+    let mut events = timers::drop_missed_runs(cluster, stamp.wall);
+    if takes_step {
+        events.extend(timers::run(cluster, stamp.wall));
+    }
     let mut change = Transition::new(cluster, stamp.wall);
     let outcome = change.command(command);
     change.work_off_agenda();
@@ -51,8 +54,8 @@ impl Transition<'_> {
             Command::Tick => Ok(Done::Ticked),
             Command::SendDue { steps, is_memory_short } => {
                 for step in steps {
-                    if let Some((job, time)) = self.mail().step_schedule(step, is_memory_short) {
-                        self.job_is_due(&job, time);
+                    if self.mail().step_schedule(&step, is_memory_short) && step.id.is_of_job {
+                        self.step_jobs(&step);
                     }
                 }
                 self.mail().release_due();
@@ -77,6 +80,10 @@ impl Transition<'_> {
             }
             Command::NoteLease(lease) => {
                 self.note_lease(lease);
+                Ok(Done::Ticked)
+            }
+            Command::NoteMailCapacity(bytes) => {
+                self.cluster.records().head.mail_capacity = bytes;
                 Ok(Done::Ticked)
             }
             Command::SkipNumbers(floor) => {
@@ -142,6 +149,10 @@ impl Transition<'_> {
             Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),
             Operation::PurgeMessages { from, ids } => moved(self.mail().purge_messages(from, ids)?),
             Operation::DeleteStates { from, keys } => moved(self.mail().delete_states(from, keys)?),
+            Operation::SetStates { of, states } => moved(self.mail().set_states(of, states)?),
+            Operation::TreatWaiting { of, numbers, treatment } => {
+                moved(self.mail().treat_waiting(of, numbers, treatment)?)
+            }
             Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),
         };
         // A change to trees or nodes may let a waiting child fit, or require a child to move. So try placement again

@@ -120,6 +120,8 @@ pub enum Command {
     SkipNumbers(NumberFloor),
     /// Records the length of a lease, so that the rules can tell whether two node losses belong to one outage.
     NoteLease(Duration),
+    /// Records the bytes of messages for which all voters have memory.
+    NoteMailCapacity(u64),
 }
 
 /// Numbers above all that a cluster can have used before its data folders were restored from a copy.
@@ -353,6 +355,10 @@ event_kinds! {
     JobResumed = "job_resumed",
     /// An admin revoked the certificates of a name.
     CertificateRevoked = "certificate_revoked",
+    /// An operator set the state of keys.
+    StateSet = "state_set",
+    /// An operator let messages skip their retry delay.
+    MessagesRetried = "messages_retried",
 }
 
 /// The leader and the members of the Raft group.

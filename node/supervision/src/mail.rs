@@ -37,6 +37,7 @@ mod replies;
 pub mod report;
 mod results;
 mod scheduled;
+mod selection;
 mod sending;
 mod sickness;
 mod sweeps;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
 use pando_protocol::mail::Payload;
 use pando_protocol::on_demand::ParameterValues;
@@ -55,8 +56,8 @@ pub enum Part {
     /// A dead letter of a mailbox.
     DeadLetter(Path, u64, Arc<DeadLetter>),
     /// The sender's id of a done or purged message, kept to detect duplicates. The pair holds the time at which the
-    /// message ended and its number in the mailbox.
-    EndedId(Path, (Duration, u64), Arc<str>),
+    /// message ended and its number in the mailbox. The last value is the hash of its key.
+    EndedId(Path, (Duration, u64), Arc<str>, #[serde(default, with = "added::EndedKey")] Option<u64>),
     /// The stored reply to a message, with the time at which the message ended and its number.
     Reply(Path, (Duration, u64), Arc<StoredReply>),
     /// An entry in the history of a member, which says how a run ended. The oldest entry comes first.
@@ -245,12 +246,13 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
                 mailbox.dead.insert(number, letter);
             }
             Part::KeyState(path, key, state) => mailbox(&mut cluster, &path)?.keys.set_state(&key, Some(state)),
-            Part::EndedId(path, (at, number), id) => {
+            Part::EndedId(path, (at, number), id, key) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 // Remember the id for detecting duplicates. If a newer message has reused the id, keep the entry of
                 // that message.
                 mailbox.ids.entry(id.clone()).or_insert(number);
                 mailbox.ended_ids.insert((at, number), id);
+                mailbox.ended_keys.extend(key.map(|key| (number, key)));
             }
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
@@ -388,6 +390,7 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let messages = std::mem::take(&mut rest.messages);
     let dead = std::mem::take(&mut rest.dead);
     let ended_ids = std::mem::take(&mut rest.ended_ids);
+    let ended_keys = std::mem::take(&mut rest.ended_keys);
     let replies = std::mem::take(&mut rest.replies);
     let scheduled = std::mem::take(&mut rest.scheduled).messages.into_iter();
     let states = std::mem::take(&mut rest.keys).states.into_iter();
@@ -399,7 +402,11 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
         .chain(risky.into_iter().map(move |(number, node)| Part::Risky(of_risky.clone(), number, node)))
         .chain(messages.into_each().map(move |(number, message)| Part::Message(of_message.clone(), number, message)))
         .chain(dead.into_iter().map(move |(number, letter)| Part::DeadLetter(of_letter.clone(), number, letter)))
-        .chain(ended_ids.into_iter().map(move |(key, id)| Part::EndedId(of_id.clone(), key, id)))
+        .chain(
+            ended_ids
+                .into_iter()
+                .map(move |(end, id)| Part::EndedId(of_id.clone(), end, id, ended_keys.get(&end.1).copied())),
+        )
         .chain(replies.into_iter().map(move |(key, reply)| Part::Reply(of_reply.clone(), key, reply)))
         .chain(scheduled.map(move |(number, (due, content))| Part::Scheduled(of_due.clone(), number, due, content)))
         .chain(states.map(move |(key, state)| Part::KeyState(of_state.clone(), key, state)))

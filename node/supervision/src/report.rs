@@ -17,6 +17,6 @@ pub(crate) mod waiting;
 pub use avoided::avoided_nodes;
 pub use deploys::{deployment, kept_spec};
 pub use explain::explain;
-pub use jobs::jobs;
+pub use jobs::{has_job_failed, jobs, overdue};
 pub use policies::kept_specs;
 pub use views::*;

@@ -1,5 +1,6 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
+mod cron_jobs;
 pub(crate) mod dependencies;
 pub(crate) mod diff;
 pub mod escalation;
@@ -8,6 +9,7 @@ pub(crate) mod isolation;
 pub(crate) mod jobs;
 pub(crate) mod operators;
 pub mod revert;
+mod reverted_jobs;
 mod rollout_plan;
 pub(crate) mod rollouts;
 mod spares;

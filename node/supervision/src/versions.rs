@@ -57,6 +57,7 @@ impl Command {
             Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
             Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
+            Self::NoteMailCapacity(_) => Some(added::LARGE_MAILBOXES),
             Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),

@@ -60,7 +60,7 @@ class Link:
         self._signals = StopSignals(self.stop)
         if reconfigure := getattr(sys.stdout, "reconfigure", None):
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
-        self._say({"type": "ready", "starts": True, "concurrency": concurrency})
+        self._say({"type": "ready", "starts": True, "timeouts": True, "concurrency": concurrency})
         self.flush()
         threading.Thread(target=self._read, name="pando-reader", daemon=True).start()
 

@@ -26,7 +26,7 @@ class PlainHandler(unittest.TestCase):
 
     def test_the_result_is_the_reply_if_somebody_asked(self) -> None:
         worker = self.worker()
-        self.assertEqual(worker.ready, {"type": "ready", "starts": True, "concurrency": self.concurrency})
+        self.assertEqual(worker.ready, {"type": "ready", "starts": True, "timeouts": True, "concurrency": self.concurrency})
         for value, fields in [
             ("None", {}),
             ("'ä'", {"reply": "ä"}),

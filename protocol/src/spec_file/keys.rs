@@ -68,6 +68,8 @@ macro_rules! key {
 /// The keys of the root and of children, each with the kinds of members that have it.
 pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
+    // The edition is read before all other keys, because it decides their defaults.
+    (ROOT, SpecKey { name: "edition", read: |_, _, _| (), shape: shape!(integer()) }),
     // There is nothing to read here, because variables are substituted before any key is read.
     (ROOT, SpecKey { name: "variables", read: |_, _, _| (), shape: shape!(variables()) }),
     (CHILDREN, part_of_path("id")),
@@ -158,7 +160,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("reads_problems" => process.reads_problems = boolean())),
     (PROCESSES, key!("job" => job.job = boolean())),
     (PROCESSES, key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\""))),
-    (PROCESSES, key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\""))),
+    (ALL, key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\""))),
     (PROCESSES, key!("missed" => job.schedule.missed = choice(MISSED))),
     (PROCESSES, key!("missed_after" => job.schedule.missed_after = duration("1m"))),
     (PROCESSES, key!("timeout" => job.timeout = duration("6h"))),
@@ -268,6 +270,7 @@ pub(super) const MOUNT: &[SpecKey<Mount>] = &[
 
 pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_attempts" => max_attempts = attempts()),
+    key!("max_crashes" => max_crashes = crashes()),
     key!("retry_delay" => retry_delay = duration("0s")),
     key!("handling_timeout" => handling_timeout = duration("30s")),
     key!("prefetch" => prefetch = integer(1..=MAX_PREFETCH)),

@@ -56,7 +56,7 @@ impl SpecSchemas {
             "signal" | "account" | "http" => either([text, integer]),
             "tcp" => either([text, integer, boolean]),
             "millicores" => either([text, json!({ "type": "number" })]),
-            "attempts" | "node_losses" => either([integer, words(&["unlimited"])]),
+            "attempts" | "crashes" | "node_losses" => either([integer, words(&["unlimited"])]),
             "command" | "labels" | "parameters" => list(text),
             "codes" => list(integer),
             "count" => either([integer, words(&["every_node"])]),

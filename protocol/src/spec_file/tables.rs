@@ -12,6 +12,10 @@ impl SpecReader<'_> {
     /// Reads the keys of the current member.
     pub fn member(&mut self, fields: TableEntries<'_>, kind: MemberKind) -> MemberKeys {
         let mut member = MemberKeys::default();
+        let zone_above = self.zone.clone();
+        if matches!(kind, MemberKind::Root | MemberKind::Supervisor) {
+            self.pass_zone_on(fields);
+        }
         for entry in fields.entries() {
             let Some(key) = kind.keys().find(|key| key.name == entry.key) else {
                 self.findings.push(not_a_key_of(kind, entry));
@@ -20,6 +24,7 @@ impl SpecReader<'_> {
             self.places.key(&self.at, entry.key.clone(), entry);
             (key.read)(self, &entry.element, &mut member);
         }
+        self.zone = zone_above;
         self.collect_policies(&member);
         member
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::document::{Element, ElementValue, KeyValue, TextSpan, shortened};
@@ -28,6 +29,14 @@ pub(super) struct SpecReader<'t> {
     pub filled: BTreeSet<usize>,
     /// The tree's name as written in the file. It is set only if `ReadOptions::name` replaces that name.
     pub written_name: Option<TreeName>,
+    /// The value of the key `edition`.
+    pub edition: Option<u8>,
+    /// Whether edition 2 would change a value that was read so far.
+    pub has_old_defaults: bool,
+    /// The `zone` of the nearest supervisor that has one.
+    pub zone: Option<Arc<str>>,
+    /// The bytes of the defaults that were copied into processes so far.
+    pub inherited_bytes: usize,
 }
 
 /// The entries of a table.
@@ -62,6 +71,10 @@ impl<'t> SpecReader<'t> {
             sources: FileSources::default(),
             filled: BTreeSet::new(),
             written_name: None,
+            edition: None,
+            has_old_defaults: false,
+            zone: None,
+            inherited_bytes: 0,
         }
     }
 

@@ -18,6 +18,7 @@ use crate::types::spec::{
 mod confinement;
 mod defaults;
 mod disconnect;
+mod edition;
 mod files;
 mod health;
 mod images;
@@ -53,7 +54,9 @@ pub(super) fn tree(
         reader.refuse(&start, "no children: a tree needs at least one, each with an id and a command");
         reader.places.unread_children(&reader.at);
     }
-    let root = supervisor(reader.member(fields, MemberKind::Root).with_whole_process());
+    reader.read_edition(fields);
+    let root = reader.member(fields, MemberKind::Root).with_whole_process();
+    let root = supervisor(root, &mut reader.inherited_bytes);
     let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
@@ -67,9 +70,16 @@ pub(super) fn tree(
     if !mistakes.is_empty() {
         findings.extend(reader.places.locate(mistakes, &findings));
     }
+    if findings.is_empty() {
+        findings.extend(defaults::too_large(&spec, reader.inherited_bytes).map(|what| RawMistake::new(start, what)));
+    }
     let bundle = SpecBundle { spec, contents: reader.sources.contents };
     let packages = reader.sources.packages;
-    if findings.is_empty() { Ok(SpecSources { bundle, packages }) } else { Err(findings) }
+    if findings.is_empty() {
+        Ok(SpecSources { bundle, packages, has_old_defaults: reader.has_old_defaults })
+    } else {
+        Err(findings)
+    }
 }
 
 /// Makes the budget of the supervisor or pool at `target` unlimited.
@@ -131,7 +141,11 @@ impl SpecReader<'_> {
         self.at = parent;
         let MemberKeys { restart, backoff, significant, .. } = member;
         let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();
-        let work = if supervises { Work::Supervisor(supervisor(member)) } else { process_or_pool(member) };
+        let work = if supervises {
+            Work::Supervisor(supervisor(member, &mut self.inherited_bytes))
+        } else {
+            process_or_pool(member)
+        };
         ChildSpec { id, restart, backoff, significant, work }
     }
 
@@ -213,9 +227,9 @@ impl SpecReader<'_> {
     }
 }
 
-fn supervisor(member: MemberKeys) -> SupervisorSpec {
+fn supervisor(member: MemberKeys, inherited_bytes: &mut usize) -> SupervisorSpec {
     let MemberKeys { strategy, intensity, auto_shutdown, colocate, mut children, process, .. } = member;
-    defaults::inherit(&mut children, &process);
+    defaults::inherit(&mut children, &process, inherited_bytes);
     let colocate = colocate.unwrap_or(strategy.is_group());
     SupervisorSpec { strategy, intensity: intensity.unwrap_or_default(), auto_shutdown, colocate, children }
 }

@@ -6,5 +6,5 @@
 
 mod kinds;
 
-pub use self::kinds::{beyond_protocol_1, of_change, of_observation};
+pub use self::kinds::{beyond_protocol_1, of_change, of_observation, of_values};
 pub use crate::types::codec::table::*;

@@ -18,6 +18,8 @@ pub enum JobAction {
     Pause,
     /// Resumes a paused schedule. Runs that were skipped during the pause are not started afterwards.
     Resume,
+    /// Starts a run of a cron job now, which makes up for this past time, in milliseconds since the Unix epoch.
+    RunFor(u64),
 }
 
 /// One job in `pando job ls`. All times are milliseconds since the Unix epoch.
@@ -43,7 +45,7 @@ pub struct JobRow {
     pub last_success: Option<u64>,
     /// How long the last run took, in milliseconds.
     pub last_duration_ms: Option<u64>,
-    /// Why the last run failed, or why the next time of the schedule cannot be computed.
+    /// Why the last run failed, why the job is overdue, or why the next time of the schedule cannot be computed.
     pub problem: Option<String>,
     /// How often the job has succeeded.
     pub succeeded: u64,

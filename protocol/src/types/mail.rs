@@ -10,6 +10,7 @@
 //! [`Settlement`] reports the outcome of that delivery.
 
 pub(crate) mod effects;
+mod selection;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,11 +22,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use self::effects::Effects;
+pub use self::selection::{MessageFilter, Treatment};
 use crate::types::cause::CauseClass;
 use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::schedule::ScheduleRow;
-pub use crate::types::spec::mailbox::MAX_MAIL_BYTES;
+pub use crate::types::spec::mailbox::{MAX_MAIL_BYTES, MAX_MAILBOX_BYTES};
 
 /// The most bytes in the payload of a message, or in a reply.
 pub const MAX_PAYLOAD: usize = 1 << 20;
@@ -241,6 +243,9 @@ pub struct Letters {
     pub older_than: Option<Duration>,
     /// Selects the letters with this text in one of their errors.
     pub text: Option<String>,
+    /// Selects the letters with this key.
+    #[serde(default, with = "added::LettersKey")]
+    pub key: Option<String>,
 }
 
 /// Why a message is a dead letter.
@@ -350,7 +355,10 @@ impl Settlement {
         let content = match &self.word {
             Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
             Word::DoneWith(effects) => effects.weight(),
-            Word::Failed { error } | Word::Rejected { error } | Word::RetryAfter { error, .. } => error.len(),
+            Word::Failed { error }
+            | Word::Rejected { error }
+            | Word::RetryAfter { error, .. }
+            | Word::Hung { error } => error.len(),
             Word::Returned | Word::Untouched => 0,
         };
         SETTLEMENT_OVERHEAD + content
@@ -394,6 +402,12 @@ pub enum Word {
         error: String,
         /// The delay before the next attempt.
         after: Duration,
+    },
+    /// The handler made no progress, and the worker has ended it at its node's request. The attempt is charged, and
+    /// counts towards `max_crashes`. The cluster needs version 8 of the state machine for this.
+    Hung {
+        /// The error text, with at most [`MAX_FAILURE`] bytes.
+        error: String,
     },
 }
 
@@ -454,7 +468,7 @@ pub struct MailboxRow {
     pub done_per_minute: u64,
     /// Whether an operator has paused the mailbox, so that nothing is delivered.
     pub paused: bool,
-    /// Whether the worker was removed from the tree, so that only dead letters are left.
+    /// Whether the worker was removed from the tree, so that only dead letters and state are left.
     pub closed: bool,
     /// The reason why nothing is delivered although messages wait.
     pub blocked: Option<String>,
@@ -519,7 +533,8 @@ pub struct MessageRow {
     pub payload_base64: Option<String>,
     /// The length of the payload.
     pub bytes: u64,
-    /// The recorded attempts at the message, the oldest first. It is empty unless the query asked for whole messages.
+    /// The recorded attempts at the message, the oldest first. Unless the query asked for whole messages, this is
+    /// only the last failed one, with one line of its error.
     pub attempts: Vec<AttemptRow>,
     /// The number of attempts whose records were dropped.
     pub attempts_left_out: u32,

@@ -9,7 +9,7 @@ use crate::types::deploy::PlannedChange;
 use crate::types::ids::{NodeName, Path, TreeName};
 use crate::types::job::JobAction;
 use crate::types::keyed::Sending;
-use crate::types::mail::{Leftover, Letters, NewMessage};
+use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Treatment};
 use crate::types::message::Change;
 use crate::types::on_demand::OnDemandChange;
 use crate::types::schedule::SendTime;
@@ -45,6 +45,8 @@ pub enum Operation<'a> {
     Job(&'a Path, JobAction),
     DeleteStates { from: &'a Path, keys: Option<&'a [String]> },
     Planned(&'a PlannedChange),
+    SetStates { of: &'a Path, states: &'a [(String, Payload)] },
+    TreatWaiting { of: &'a Path, numbers: &'a [u64], treatment: Treatment },
 }
 
 impl Change {
@@ -122,6 +124,10 @@ impl Change {
             }
             Self::DeleteStates { from, keys } => Operation::DeleteStates { from, keys: keys.as_deref() },
             Self::CancelScheduled { from, ids } => Operation::CancelScheduled { from, ids: ids.as_deref() },
+            Self::SetStates { of, states } => Operation::SetStates { of, states },
+            Self::TreatWaiting { of, numbers, treatment } => {
+                Operation::TreatWaiting { of, numbers, treatment: *treatment }
+            }
             Self::Planned(change) => Operation::Planned(change),
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),

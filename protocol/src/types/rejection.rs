@@ -149,7 +149,7 @@ pub enum Rejection {
     },
     /// A mailbox is at its capacity, or all mailboxes together are at the capacity of the cluster.
     #[error(
-        "{path} is full: {why}; nothing was taken in. Send again once workers have caught up, purge dead letters, or raise the bound"
+        "{path} is full: {why}; nothing was taken in. Send again once workers have caught up, purge dead letters, delete state, or raise the bound"
     )]
     MailboxFull {
         /// The mailbox.

@@ -56,6 +56,12 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
     }
 }
 
+/// Reads the time for which a job should run, in milliseconds since the Unix epoch.
+pub fn of_run(text: &str) -> Result<u64, String> {
+    let expected = "expected a time such as 03:00, 2026-12-24T03:00:00Z or 2026-12-24T03:00+01:00";
+    parse(text, human::now()).ok_or_else(|| expected.into())
+}
+
 /// Reads an age such as `10m` or a point in time, and returns that time since the Unix epoch.
 pub fn since(text: &str) -> Result<Duration, String> {
     let now = human::now();

@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::effects::is_plain;
+use super::extensions::{Cancellations, Extensions, ReadyLine};
 use super::outcome::Consequence;
 use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
 use crate::types::mail::MAX_FAILURE;
@@ -108,6 +109,9 @@ pub struct Worker {
     /// fields.
     is_node_too_old: bool,
     progress: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
+    /// Set if the handlers can be ended one by one.
+    cancellations: Option<Cancellations>,
+    timeouts: bool,
 }
 
 impl Worker {
@@ -137,6 +141,8 @@ impl Worker {
             // state and follow-up messages also set `PANDO_NODE_SOCKET`.
             is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
+            cancellations: None,
+            timeouts: false,
         })
     }
 
@@ -170,6 +176,19 @@ impl Worker {
     /// [`Self::run`] must call [`Self::flush`] to send these reports to the node.
     pub fn progress(&self) -> Progress {
         Progress(self.progress.0.clone())
+    }
+
+    /// Asks the node to set [`Delivery::handling_timeout`].
+    #[must_use]
+    pub fn timeouts(mut self) -> Self {
+        self.timeouts = true;
+        self
+    }
+
+    /// Promises that a handler ends and fails soon after its message appears in the returned set. If a message hangs,
+    /// the node then puts it there, and the other handlers keep running. Call this before the worker runs.
+    pub fn cancellations(&mut self) -> Cancellations {
+        self.cancellations.get_or_insert_default().clone()
     }
 
     /// Handles messages until the node sends `stop`, SIGTERM arrives, or the node is gone. The worker then finishes the
@@ -340,7 +359,9 @@ impl Worker {
 
     fn send_ready(&mut self, concurrency: Option<u32>) {
         if !std::mem::replace(&mut self.is_ready, true) {
-            self.send(&FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency });
+            let ready = FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency };
+            let extensions = Extensions { cancels: self.cancellations.is_some(), timeouts: self.timeouts };
+            super::wire::write(&ReadyLine { ready, extensions }, &mut self.output);
         }
     }
 
@@ -357,6 +378,9 @@ impl Worker {
     fn end_progress(&mut self, id: &str) {
         self.forward_progress();
         self.in_progress.remove(id);
+        if let Some(cancellations) = &self.cancellations {
+            cancellations.ids().remove(id);
+        }
     }
 
     fn forward_progress(&mut self) {
@@ -412,6 +436,12 @@ impl Worker {
             match Delivery::parse(line).map_err(WorkerError::Misunderstood)? {
                 Ok(delivery) => self.waiting.push_back(delivery),
                 Err(ToWorker::Error { error }) => return Err(WorkerError::Refused(error)),
+                Err(ToWorker::Cancel { id }) => {
+                    if let Some(cancellations) = self.cancellations.as_ref().filter(|_| self.in_progress.contains(&id))
+                    {
+                        cancellations.ids().insert(id);
+                    }
+                }
                 Err(_stop) => {
                     self.stop_and_return_waiting();
                     return Ok(());

@@ -55,16 +55,22 @@ impl EffectFields {
     }
 }
 
-/// Whether the raw JSON field `send` looks like a list of follow-up messages. That is so if at least one of its entries
-/// is an object with the field `to`, which names a mailbox.
+/// Whether the raw JSON field `send` looks like a list of follow-up messages. That is so if an entry has the field `to`,
+/// and either a payload or a slash in `to`. A worker's own list of e-mails has neither.
 pub(super) fn names_a_target(send: &RawField) -> bool {
     #[derive(Deserialize)]
     struct Entry {
-        to: Option<IgnoredAny>,
+        to: RawField,
+        payload: Option<IgnoredAny>,
+        payload_base64: Option<IgnoredAny>,
     }
-    let has_target = |entry: &RawValue| {
-        entry.get().starts_with('{') && from_json::<Entry>(entry.get().as_bytes()).is_ok_and(|entry| entry.to.is_some())
+    let is_follow_up = |entry: Entry| {
+        let has_payload = entry.payload.is_some() || entry.payload_base64.is_some();
+        // A URL has slashes too, but no path has a colon.
+        entry.to.is_some_and(|to| has_payload || (to.get().contains('/') && !to.get().contains(':')))
     };
+    let has_target =
+        |entry: &RawValue| entry.get().starts_with('{') && from_json(entry.get().as_bytes()).is_ok_and(is_follow_up);
     let entries = send.as_ref().and_then(|raw| from_json::<Vec<Box<RawValue>>>(raw.get().as_bytes()).ok());
     entries.is_some_and(|entries| entries.iter().any(|entry| has_target(entry)))
 }

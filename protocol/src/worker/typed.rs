@@ -179,7 +179,7 @@ where
     S: Default + Serialize + DeserializeOwned,
     R: Serialize,
 {
-    let Delivery { message: Message { id, attempt, life: _, payload, headers }, details, key, state } = delivery;
+    let Delivery { message: Message { id, attempt, life: _, payload, headers }, details, key, state, .. } = delivery;
     let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
         .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
     let state: S = read_state(state.as_ref())?;

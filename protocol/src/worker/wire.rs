@@ -58,6 +58,8 @@ pub struct Delivery {
     pub key: Option<String>,
     /// The state of the key. It is `None` if the key has no state.
     pub state: Option<Payload>,
+    /// The `handling_timeout` of the mailbox, if the worker has asked for it. Older nodes do not send it.
+    pub handling_timeout: Option<Duration>,
 }
 
 impl Delivery {
@@ -66,13 +68,14 @@ impl Delivery {
     pub fn new(mut message: Message) -> Self {
         let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
         let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
-        Self { message, details, key, state }
+        Self { message, details, key, state, handling_timeout: None }
     }
 
     /// Appends the line, with its end.
     pub fn write(&self, to: &mut Vec<u8>) {
-        let Self { message, details, key, state } = self;
-        write(&MessageLine { message, details: *details, key: key.as_deref(), state: state.as_ref() }, to);
+        let Self { message, details, key, state, handling_timeout } = self;
+        let (key, state) = (key.as_deref(), state.as_ref());
+        write(&MessageLine { message, details: *details, key, state, handling_timeout: *handling_timeout }, to);
     }
 
     /// Parses a line of JSON from the node. The outer error means that the line is invalid. The inner error holds a
@@ -82,12 +85,17 @@ impl Delivery {
         let details =
             MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
         let key = fields.key.take();
+        let handling_timeout = fields.handling_timeout_ms.take();
         let text = fields.state.take();
         let base64 = fields.state_base64.take();
         Ok(match ToWorker::of(fields)? {
-            ToWorker::Message(message) => {
-                Ok(Self { message, details, key: effects::field("key", key)?, state: effects::state(text, base64)? })
-            }
+            ToWorker::Message(message) => Ok(Self {
+                message,
+                details,
+                key: effects::field("key", key)?,
+                state: effects::state(text, base64)?,
+                handling_timeout: effects::field("handling_timeout_ms", handling_timeout)?.map(Duration::from_millis),
+            }),
             other => Err(other),
         })
     }
@@ -104,6 +112,12 @@ pub enum ToWorker {
     Error {
         /// The reason for the refusal.
         error: String,
+    },
+    /// A message has made no progress for too long, so the worker must end its handler and report `failed`. Only a
+    /// worker that has offered this gets such a line.
+    Cancel {
+        /// The id of the message.
+        id: String,
     },
 }
 
@@ -192,6 +206,7 @@ impl ToWorker {
                 let headers = headers.unwrap_or_default();
                 Ok(Self::Message(Message { id, attempt, life, payload, headers }))
             }
+            Some("cancel") => Ok(Self::Cancel { id: id.ok_or(missing("id"))? }),
             Some("stop") => Ok(Self::Stop),
             Some("error") => Ok(Self::Error { error: error.unwrap_or_default() }),
             other => Err(unknown(other)),
@@ -327,6 +342,7 @@ struct LineFields {
     headers: Option<Headers>,
     asked: Option<bool>,
     key: RawField,
+    handling_timeout_ms: RawField,
     // In both directions.
     state: RawField,
     state_base64: RawField,
@@ -406,7 +422,7 @@ fn cut(reply: Payload) -> Payload {
     if reply.len() > MAX_PAYLOAD { reply.bytes()[..=MAX_PAYLOAD].to_vec().into() } else { reply }
 }
 
-fn write(line: &impl Serialize, to: &mut Vec<u8>) {
+pub(super) fn write(line: &impl Serialize, to: &mut Vec<u8>) {
     // This cannot fail, because all keys are strings and the target is a vector.
     serde_json::to_writer(&mut *to, line).expect("a line that can be written");
     to.push(b'\n');
@@ -417,11 +433,12 @@ struct MessageLine<'m> {
     details: MessageDetails,
     key: Option<&'m str>,
     state: Option<&'m Payload>,
+    handling_timeout: Option<Duration>,
 }
 
 impl<'m> MessageLine<'m> {
     fn of(message: &'m Message) -> Self {
-        Self { message, details: MessageDetails::default(), key: None, state: None }
+        Self { message, details: MessageDetails::default(), key: None, state: None, handling_timeout: None }
     }
 
     /// Writes the JSON fields of the message. `redelivered` and `asked` are left out if they are false.
@@ -446,6 +463,9 @@ impl<'m> MessageLine<'m> {
         if let Some(state) = self.state {
             write_bytes(line, ["state", "state_base64"], state)?;
         }
+        if let Some(timeout) = self.handling_timeout {
+            line.serialize_entry("handling_timeout_ms", &timeout.as_millis())?;
+        }
         Ok(())
     }
 }
@@ -463,6 +483,10 @@ impl Serialize for ToWorker {
         let mut line = serializer.serialize_map(None)?;
         match self {
             Self::Message(message) => MessageLine::of(message).write_fields(&mut line)?,
+            Self::Cancel { id } => {
+                line.serialize_entry("type", "cancel")?;
+                line.serialize_entry("id", id)?;
+            }
             Self::Stop => line.serialize_entry("type", "stop")?,
             Self::Error { error } => {
                 line.serialize_entry("type", "error")?;

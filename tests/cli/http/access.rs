@@ -164,3 +164,16 @@ async fn a_token_with_a_path_lists_only_the_jobs_below_it() {
     }
     limited.call("GET /v1/jobs/other").problem("forbidden");
 }
+
+#[tokio::test]
+async fn a_token_with_a_path_cannot_revert_to_more_rights() {
+    let Some((mut cluster, admin)) = start(one_voter()).await else { return };
+    for keys in ["sends_to = ['/t/w']", "reads_problems = true", "env.VERSION = 3", ""] {
+        cluster.apply(&format!("name = 'u'\n[[children]]\nid = 'a'\ncommand = ['sleep', 'infinity']\n{keys}")).await;
+    }
+    let team = Curl::with_token(&mut cluster, "n1", "team --role admin --path /u");
+    team.call("POST /v1/specs/u/revert?to=1").problem("forbidden");
+    team.call("POST /v1/specs/u/revert?to=2").problem("forbidden");
+    team.ok("POST /v1/specs/u/revert?to=3");
+    admin.ok("POST /v1/specs/u/revert?to=1");
+}

@@ -110,6 +110,7 @@ fn new_message() -> NewMessage {
 
 fn letters() -> Letters {
     Letters {
+        key: None,
         ids: vec!["order-7".into()],
         cause: Some(DeathKind::Attempts),
         worker: Some(path()),

@@ -29,14 +29,15 @@ pub fn changes() -> [Change; 4] {
 pub fn command() -> Command {
     let (from, to) = (position(NextTime::Unplanned), position(NextTime::Failed("why".into())));
     let reasons = [StepReason::Planned, StepReason::Due(1), StepReason::Missed(2), StepReason::ClockCorrected];
-    let steps = reasons.map(|reason| ScheduleStep { id: id(1), from: from.clone(), to: to.clone(), reason });
+    let steps =
+        reasons.map(|reason| ScheduleStep { id: id(1), from: from.clone(), to: to.clone(), reason, later: None });
     Command::SendDue { steps: steps.into(), is_memory_short: true }
 }
 
 pub fn parts(mailbox: Path) -> [Part; 4] {
     let sweeps = [Chore::CancelScheduled, Chore::SetAsideScheduled].map(|chore| (chore, Sweep::default())).into();
     let schedule = |missed, last| {
-        Arc::new(Schedule { spec: spec(missed), position: position(NextTime::At(301)), last, lacks_room: true })
+        Arc::new(Schedule { last, lacks_room: true, ..Schedule::new(spec(missed), position(NextTime::At(301))) })
     };
     [
         Part::Mailbox(mailbox.clone(), Box::new(Mailbox { sweeps, ..Mailbox::default() })),

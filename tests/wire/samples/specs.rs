@@ -78,6 +78,7 @@ pub fn processes() -> Vec<ProcessSpec> {
 pub fn mailbox() -> MailboxSpec {
     MailboxSpec {
         max_attempts: Attempts::Limited(5),
+        max_crashes: None,
         retry_delay: Duration::from_millis(50),
         handling_timeout: Duration::from_secs(20),
         prefetch: 100,

@@ -104,6 +104,7 @@ pub fn whole_node() -> Node {
 fn head() -> Head {
     Head {
         now: Duration::from_millis(1_234),
+        mail_capacity: 0,
         rules: 1,
         next_incarnation: 300,
         next_session: 4,

@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::Path;
 use pando_protocol::json::MessageJson;
-use pando_protocol::mail::{MessageRow, MessageState};
+use pando_protocol::mail::{MessageFilter, MessageRow, MessageState};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::schedule::describe_due;
 
@@ -12,7 +12,13 @@ use crate::output::{self, OutputFormat, Style, Table};
 use crate::{human, message_text};
 
 /// Lists the messages of a mailbox, the oldest first.
-pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, reading: Reading) -> Result<(), Failure> {
+pub async fn list(
+    connection: &Connection,
+    path: &Path,
+    filter: &MessageFilter,
+    limit: Option<u32>,
+    reading: Reading,
+) -> Result<(), Failure> {
     let (whole, mut left) = (reading.output == OutputFormat::Json, limit.unwrap_or(u32::MAX));
     // Senders may be faster than this command, so it lists no more messages than the mailbox has now.
     let mailboxes = connection.mailboxes(Some(path.clone()), reading.freshness()).await?;
@@ -22,7 +28,7 @@ pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, read
     let (mut rows, mut view) = (Vec::<MessageRow>::new(), mailboxes.view);
     while left > 0 {
         let after = rows.last().map_or(0, |last| last.number);
-        let page = connection.messages(path.clone(), after, left, whole, reading.freshness()).await?;
+        let page = connection.messages(path.clone(), filter, after, left, whole, reading.freshness()).await?;
         left = if page.value.is_empty() { 0 } else { left.saturating_sub(page.value.len() as u32) };
         rows.extend(page.value);
         if !page.view.confirmed {
@@ -30,6 +36,9 @@ pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, read
         }
     }
     match reading.output {
+        OutputFormat::Table if rows.is_empty() && *filter != MessageFilter::default() => {
+            output::emit(&format!("no message of {path} matches\n"))?;
+        }
         OutputFormat::Table if rows.is_empty() => output::emit(&format!("no messages in {path}\n"))?,
         OutputFormat::Table => output::emit(&table(&rows, human::now()).render(output::wants_colour()))?,
         OutputFormat::Json => output::emit_json(&MessageJson::list(rows))?,
@@ -48,7 +57,7 @@ pub async fn show(connection: &Connection, path: Path, id: String, reading: Read
 }
 
 fn table(rows: &[MessageRow], now: u64) -> Table {
-    let mut table = Table::new(["ID", "KEY", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD"]);
+    let mut table = Table::new(["ID", "KEY", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD", "LAST ERROR"]);
     for row in rows {
         table.row([
             one_line(&row.id).into(),
@@ -58,6 +67,7 @@ fn table(rows: &[MessageRow], now: u64) -> Table {
             row.charged.to_string().into(),
             row.bytes.to_string().into(),
             message_text::preview(&row.payload).into(),
+            one_line(row.attempts.last().map_or("", |last| &last.why)).into(),
         ]);
     }
     table

@@ -49,7 +49,7 @@ pub fn one(row: &MailboxRow, colour: bool) -> String {
     if row.workers.is_empty() {
         return text;
     }
-    let mut table = Table::new(["WORKER", "NODE", "INCARNATION", "HOLDS", "DONE", "CRASHED ON", "VERDICT"]);
+    let mut table = Table::new(["WORKER", "NODE", "INCARNATION", "HOLDS", "DONE", "FAILED ON", "VERDICT"]);
     for worker in &row.workers {
         table.row(cells(worker));
     }
@@ -138,7 +138,7 @@ fn dead(row: &MailboxRow) -> Cell {
 
 fn remark(row: &MailboxRow) -> Cell {
     if row.closed {
-        return Cell::styled("closed: only dead letters are left", Style::Dim);
+        return Cell::styled(format!("closed: {}", remains(row)), Style::Dim);
     }
     if row.paused {
         return Cell::styled("paused", Style::Yellow);
@@ -151,10 +151,19 @@ fn remark(row: &MailboxRow) -> Cell {
     Cell::styled(row.blocked.clone().unwrap_or_else(|| upcoming.collect::<Vec<_>>().join(", ")), Style::Cyan)
 }
 
+/// What keeps a closed mailbox in existence.
+fn remains(row: &MailboxRow) -> &'static str {
+    match row.dead {
+        _ if row.waiting + row.in_flight + row.scheduled > 0 => "its last messages are leaving",
+        0 => "only the state of keys is left",
+        _ => "only dead letters are left, beside any state of keys",
+    }
+}
+
 /// Why nothing flows, or would not.
 fn blocked(row: &MailboxRow) -> Option<String> {
     if row.closed {
-        return Some("its worker was taken out of the tree, and only dead letters are left".into());
+        return Some(format!("its worker was taken out of the tree, and {}", remains(row)));
     }
     let paused = || format!("an operator paused it: `pando mailbox resume {}` resumes it", row.path);
     row.blocked.clone().or_else(|| row.paused.then(paused))
@@ -220,7 +229,7 @@ mod tests {
   attempts  4 attempts charged, 6 messages handed out again
   room      16 of 100000 messages, 12 KiB of 64 MiB
 
-WORKER          NODE  INCARNATION  HOLDS    DONE  CRASHED ON           VERDICT
+WORKER          NODE  INCARNATION  HOLDS    DONE  FAILED ON            VERDICT
 /shop/orders/0  n1    7            1 of 16  492                        well
 /shop/orders/1  n2    7            1 of 1   492   5 messages in a row  sick
 /shop/orders/2                     0        492                        not ready

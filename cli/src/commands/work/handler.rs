@@ -1,16 +1,20 @@
 //! Runs the handler, the user's command, for one message. Only its exit code decides the result.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
 use pando_protocol::keyed::Effects;
 use pando_protocol::mail::MAX_FAILURE;
-use pando_protocol::worker::{Delivery, Failure};
+use pando_protocol::worker::{Cancellations, Delivery, Failure, TIMEOUT_VARIABLE};
+use rustix::process::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{ChildStdin, Command};
 
 use super::effects::EffectFiles;
+use super::killing::kill_tree;
 use super::pipes::HandlerPipes;
 use super::progress::ProgressFile;
 
@@ -34,8 +38,9 @@ pub enum Handled {
 }
 
 /// Runs `command`, and calls `report` whenever the command reports progress.
-pub async fn run(command: &[String], delivery: &Delivery, report: impl Fn()) -> Handled {
-    let (status, pipes, files) = match until_exit(command, delivery, report).await {
+pub async fn run(command: &[String], delivery: &Delivery, cancellations: &Cancellations, report: impl Fn()) -> Handled {
+    let is_cancelled = || cancellations.contains(&delivery.message.id);
+    let (status, pipes, files) = match until_exit(command, delivery, report, is_cancelled).await {
         Ok(exited) => exited,
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
             return Handled::Failed(Failure::reject("its headers do not fit into the environment of the command"));
@@ -44,6 +49,10 @@ pub async fn run(command: &[String], delivery: &Delivery, report: impl Fn()) -> 
     };
     let (reply, last_lines) = pipes.finish().await;
     match status.code() {
+        None if is_cancelled() => {
+            let error = format!("it made no progress within the handling_timeout, and was killed\n{last_lines}");
+            Handled::Failed(Failure::retry(error.trim_end().to_owned()))
+        }
         Some(0) => files.effects(reply).map_or_else(|why| Handled::Failed(Failure::reject(why)), Handled::Done),
         Some(REJECTED) => Handled::Failed(Failure::reject(describe(status, &last_lines))),
         Some(NOT_EXECUTABLE | NOT_FOUND) => {
@@ -62,16 +71,21 @@ async fn until_exit(
     command: &[String],
     delivery: &Delivery,
     report: impl Fn(),
+    is_cancelled: impl Fn() -> bool,
 ) -> io::Result<(ExitStatus, HandlerPipes, EffectFiles)> {
     let Delivery { message, details, state, .. } = delivery;
     let (progress, files) = (ProgressFile::new()?, EffectFiles::new(state.clone())?);
     let mut child =
         prepared(command, delivery).env("PANDO_PROGRESS", progress.path()).envs(files.variables()).spawn()?;
     let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
-    let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
+    let serve = async { tokio::join!(pending::<Infallible>(), write(input, message.payload.bytes()), pipes.read()).0 };
     let status = tokio::select! {
         status = child.wait() => status?,
         never = serve => match never {},
+        () = progress.watch(report, is_cancelled) => {
+            child.id().and_then(|id| Pid::from_raw(id.cast_signed())).into_iter().for_each(kill_tree);
+            child.wait().await?
+        }
     };
     Ok((status, pipes, files))
 }
@@ -81,12 +95,13 @@ fn prepared(command: &[String], delivery: &Delivery) -> Command {
     let (program, arguments) = command.split_first().expect("a command of at least one word");
     let mut prepared = Command::new(program);
     prepared.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    // The stop signal goes to the group of this process, and a message that is being handled is finished.
+    // The command can thus be killed alone, and an older node does not send it the stop signal.
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
     prepared.env("PANDO_KEY", without_nul(key.as_deref().unwrap_or_default()));
     prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
     prepared.env("PANDO_REDELIVERED", if details.redelivered { "1" } else { "0" });
+    prepared.envs(delivery.handling_timeout.map(|timeout| (TIMEOUT_VARIABLE, timeout.as_millis().to_string())));
     prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
     for (name, value) in &message.headers {
         prepared.env(variable(name), without_nul(value));
@@ -140,7 +155,8 @@ mod tests {
         let message = Message { id: "m1".into(), attempt: 2, life: 1, payload: payload.into(), headers };
         let mut delivery = Delivery::new(message);
         (delivery.details.asked, delivery.key, delivery.state) = (true, Some("alice".into()), Some("7".into()));
-        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &delivery, report).await
+        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &delivery, &Cancellations::default(), report)
+            .await
     }
 
     async fn handled(script: &str, payload: &str) -> Handled {

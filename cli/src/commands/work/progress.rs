@@ -1,6 +1,5 @@
 //! The file that a handler touches to report progress.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -26,10 +25,10 @@ impl ProgressFile {
         self.0.path()
     }
 
-    /// Calls `report` whenever the file has been modified.
-    pub async fn watch(&self, report: impl Fn()) -> Infallible {
+    /// Calls `report` whenever the file has been modified. Returns once `is_cancelled` says so.
+    pub async fn watch(&self, report: impl Fn(), is_cancelled: impl Fn() -> bool) {
         let MemoryFile(file) = &self.0;
-        loop {
+        while !is_cancelled() {
             tokio::time::sleep(INTERVAL).await;
             if file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at != SystemTime::UNIX_EPOCH) {
                 // Text that the handler appends would use up memory.

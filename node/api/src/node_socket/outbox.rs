@@ -195,8 +195,16 @@ impl Outbox {
                 Err(full @ Rejection::MailboxFull { .. }) => {
                     // What is at least as large has no room either. Trying each would cost thousands of writes.
                     let (count, weight) = (part[0].messages.len(), part[0].weight);
-                    let is_as_large =
-                        |other: &mut QueuedRequest| other.messages.len() >= count && other.weight >= weight;
+                    // But a full mailbox admits a message for a key with state, so other keys are still tried.
+                    let refused_key =
+                        part[0].messages.first().and_then(NewMessage::key).filter(|_| count == 1).map(String::from);
+                    let is_ordinary =
+                        |message: &NewMessage| message.key().is_none() || message.key() == refused_key.as_deref();
+                    let is_as_large = |other: &mut QueuedRequest| {
+                        other.messages.len() >= count
+                            && other.weight >= weight
+                            && other.messages.iter().any(is_ordinary)
+                    };
                     refuse_all(part, &full);
                     for later in &mut parts {
                         refuse_all(later.extract_if(.., is_as_large), &full);

@@ -7,7 +7,7 @@ use pando_protocol::human;
 use pando_protocol::ids::Path;
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::problem::{Problem, Severity};
-use pando_protocol::spec::{Ready, Shutdown};
+use pando_protocol::spec::Shutdown;
 use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::cluster::{DownReason, Member, ProcessPhase, Run, Stage};
@@ -148,7 +148,9 @@ impl Child<'_, '_> {
             Stage::Ready { .. } => return None,
             Stage::Assigned if spec.has_files() => (run.since + run.delay, READY_LIMIT, "has had no process"),
             Stage::Assigned => (run.since + run.delay, START_LIMIT, "has had no process"),
-            Stage::Started { at, .. } => (at, ready_limit(&spec.ready), "has not become ready"),
+            Stage::Started { at, .. } => {
+                (at, READY_LIMIT.max(spec.ready_within().unwrap_or_default()), "has not become ready")
+            }
         };
         let age = Some(self.facts.age(since)).filter(|age| *age >= limit)?;
         let cause = format!("its run on {node} {state} for {}", human::duration(age));
@@ -178,15 +180,6 @@ impl Child<'_, '_> {
         }
         let problem = self.problem("waiting", Warning, "cannot start yet").because(self.row.waiting.as_ref()?);
         Some(problem.began(Some(self.facts.wall_of(run.since))))
-    }
-}
-
-fn ready_limit(ready: &Ready) -> Duration {
-    match ready {
-        Ready::Started => READY_LIMIT,
-        Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within } => {
-            READY_LIMIT.max(*within)
-        }
     }
 }
 

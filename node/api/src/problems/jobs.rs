@@ -1,20 +1,14 @@
 //! Finds jobs that have failed, hang, or did not run.
 
-use std::time::Duration;
-
 use pando_protocol::ids::Path;
 use pando_protocol::problem::Problem;
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::view::{TreeRow, Verdict};
-use pando_protocol::{human, timestamp};
 use pando_supervision::cluster::{JobState, Member};
 use pando_supervision::{EventKind, report};
 
 use super::children::with_ending;
 use super::facts::Facts;
-
-/// A frequent job may go without a success for this long, as in the alert `PandoJobOverdue`.
-const PATIENCE: Duration = Duration::from_secs(3_600);
 
 pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Option<Problem> {
     let process = member.process().filter(|process| process.spec.job.is_some())?;
@@ -26,7 +20,7 @@ pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Optio
     if job.paused || process.spec.cron().is_none() {
         return None;
     }
-    overdue(facts, row, member, job).or_else(|| missed(facts, &row.path, job).filter(|_| process.is_down()))
+    overdue(facts, &row.path, job).or_else(|| missed(facts, &row.path, job).filter(|_| process.is_down()))
 }
 
 fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
@@ -40,28 +34,8 @@ fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
     }
 }
 
-/// A job is overdue if it has not succeeded since the last but one time of its schedule. A frequent job gets an hour,
-/// unless a run has skipped two times and takes more than twice as long as the one before.
-fn overdue(facts: &Facts<'_>, row: &TreeRow, member: &Member, job: &JobState) -> Option<Problem> {
-    let (path, expected) = (&row.path, job.last_times[0]);
-    if job.last_success.unwrap_or(0) >= expected {
-        return None;
-    }
-    let hanging = member.run().filter(|run| {
-        facts.wall_of(run.since) < expected && facts.age(run.since) > job.last_duration.unwrap_or_default() * 2
-    });
-    let cause = match (hanging, job.last_success) {
-        (Some(run), _) => format!(
-            "its run on {} has not ended for {}, so it skips its times",
-            run.node,
-            human::duration(facts.age(run.since))
-        ),
-        (None, Some(at)) if facts.since(at) > PATIENCE => {
-            format!("it has not succeeded since {}", timestamp::to_second(at))
-        }
-        (None, None) if facts.since(expected) > PATIENCE => "it has never succeeded".into(),
-        (None, _) => return None,
-    };
+fn overdue(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
+    let cause = report::overdue(facts.cluster, path, facts.seen.wall)?;
     Some(
         Problem::new("job_overdue", path, Critical, format!("{path} is overdue"))
             .because(cause)

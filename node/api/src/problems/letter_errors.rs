@@ -17,6 +17,13 @@ pub fn error_of(letter: &DeadLetter) -> &str {
 pub fn error_of_attempt(attempt: &Attempt) -> Option<&str> {
     match attempt.how {
         AttemptEnd::Crashed => main_line(&attempt.stderr).or_else(|| main_line(&attempt.why)),
+        // The Python library puts the exception before its traceback, which may end with notes.
+        _ if let Some((first, rest)) = attempt.why.split_once('\n')
+            && !first.is_empty()
+            && rest.lines().any(|line| line.ends_with(first)) =>
+        {
+            Some(first)
+        }
         _ => main_line(&attempt.why),
     }
 }

@@ -2,7 +2,6 @@
 
 use pando_protocol::human::{self, count};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::MAX_MAIL_BYTES;
 use pando_protocol::mail::{AttemptEnd, MailboxRow};
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::problem::{Problem, Severity};
@@ -67,12 +66,12 @@ pub(super) fn of_mailbox(facts: &Facts<'_>, row: &MailboxRow, workers: TroubledW
 
 /// All mailboxes share one limit, which they may reach before any of their own.
 pub(super) fn of_all(facts: &Facts<'_>) -> Option<Problem> {
-    let bytes = facts.cluster.head.mail_bytes;
+    let (bytes, capacity) = (facts.cluster.head.mail_bytes, facts.cluster.mail_capacity());
     let title = "All mailboxes together are running out of room".into();
     Some(
-        Problem::new("mailbox_full", "cluster", severity_at(bytes * 100 / MAX_MAIL_BYTES)?, title)
-            .because(format!("they hold {} of {}", human::bytes(bytes), human::bytes(MAX_MAIL_BYTES)))
-            .advising("add workers, purge messages or delete state"),
+        Problem::new("mailbox_full", "cluster", severity_at(bytes * 100 / capacity)?, title)
+            .because(format!("they hold {} of {}", human::bytes(bytes), human::bytes(capacity)))
+            .advising("add workers, purge messages, delete state, or give the voters more memory"),
     )
 }
 
@@ -96,7 +95,7 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
     let failures = |record: &FailureRecord| {
         record.attempts.iter().filter(|one| one.life == record.life && is_failure(one.how)).count()
     };
-    let repeated = records.iter().filter(|record| failures(record) >= REPEATED).count();
+    let repeated = records.iter().filter(|record| failures(record).max(record.charged as usize) >= REPEATED).count();
     let sick = row.workers.iter().find(|worker| worker.sick);
     if repeated == 0 && sick.is_none() {
         return None;
@@ -119,7 +118,8 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
     } else if let Some(event) = event {
         problem.cause = event.sentence().into_owned();
     }
-    let action = format!("fix the worker or what it depends on; `pando mailbox {}` tells more", row.path);
+    let action =
+        format!("fix the worker or what it depends on; `pando mailbox ls {} --messages` shows the errors", row.path);
     Some(problem.advising(action).began(event.map(|event| event.wall)))
 }
 

@@ -14,7 +14,8 @@ use super::facts::{Facts, Observations};
 
 /// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
 /// same problem, and ends only after that time without a sign.
-const WAVERING: [&str; 11] = [
+const WAVERING: [&str; 12] = [
+    "lease_late",
     "slow_disk",
     "disk_full",
     "log_stalled",

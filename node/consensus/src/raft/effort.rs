@@ -56,6 +56,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::RestartCountdowns
         | Command::Penalize { .. }
         | Command::NoteLease(_)
+        | Command::NoteMailCapacity(_)
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)
@@ -64,7 +65,8 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     };
     match change.operation() {
         Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
-        Operation::OnDemand(_) | Operation::Job(..) => 1,
+        Operation::OnDemand(_) => 1,
+        Operation::Job(path, _) => at(path),
         Operation::Planned(PlannedChange::Move(moves)) => moves.len() as u64,
         Operation::Planned(PlannedChange::FilesFetched { runs, .. }) => runs.len() as u64,
         Operation::Revert { .. } | Operation::Planned(_) => MOST,
@@ -76,6 +78,8 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::Drain(node) | Operation::Undrain(node) | Operation::RemoveNode { node, .. } => on(node),
         Operation::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
         Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
+        Operation::SetStates { states, .. } => states.len() as u64,
+        Operation::TreatWaiting { numbers, .. } => numbers.len() as u64,
         Operation::PurgeMessages { ids, .. } => ids.len() as u64,
         Operation::CancelScheduled { ids, .. } => ids.map_or(MOST, |ids| ids.len() as u64),
         Operation::DeleteStates { keys, .. } => keys.map_or(MOST, |keys| keys.len() as u64),

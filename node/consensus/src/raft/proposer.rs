@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
-use crate::admission::{Admission, Capacities, is_memory_short};
+use crate::admission::{Admission, Capacities, capacity_command, is_memory_short};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
 use crate::schedules::{self, JobHold};
@@ -183,6 +183,13 @@ impl Proposer {
             // this time, so that the other waiting commands do not starve.
             let others = waiting.len();
             if !is_turn_of_others && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
+                waiting.insert(0, Proposal::new(command, None).0);
+            }
+            let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
+            if !is_turn_of_others
+                && waiting.len() == others
+                && let Some(command) = capacity
+            {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
             self.write(&clock, &id, &mut waiting).await;

@@ -36,6 +36,7 @@ use pando_protocol::safe_text::one_line;
 use pando_protocol::trouble::Trouble;
 
 use super::credentials::ViewerCheck;
+use super::text_format;
 use crate::metrics::{self, Unreadiness};
 
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
@@ -207,6 +208,10 @@ async fn metrics(
         }
         None => metrics::metrics(None, &here).into(),
     };
+    if text_format::is_preferred(&parts.headers) {
+        let text = text_format::convert(&String::from_utf8_lossy(&text));
+        return ([(CONTENT_TYPE, text_format::CONTENT_TYPE)], text).into_response();
+    }
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(CONTENT_TYPE, kind)], text).into_response()
 }

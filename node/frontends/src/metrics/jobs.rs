@@ -40,9 +40,13 @@ pub(super) fn of_jobs(registry: &mut Registry, cluster: &Cluster) {
     registry.register(
         "job_failed",
         "1 from a failed run of a job until a run succeeds, or while its schedule cannot be planned",
-        gauge(&|job| u64::from(job.problem.is_some())),
+        gauge(&|job| u64::from(report::has_job_failed(cluster, &job.path))),
     );
     let skipped = Family::<OfPath, Counter>::default();
     jobs.iter().for_each(|job| _ = skipped.get_or_create(&label(job)).inc_by(job.skipped));
-    registry.register("job_skipped", "Times that a cron job has skipped, mostly because it was still running", skipped);
+    registry.register(
+        "job_skipped",
+        "Times that a cron job has skipped, for example because it was still running",
+        skipped,
+    );
 }

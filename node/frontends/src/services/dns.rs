@@ -60,8 +60,9 @@ impl DnsSockets {
     }
 
     async fn answer_queries(self, api: Arc<Api>, advertise: String, stop: CancellationToken) {
+        let listens_on = self.udp.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
         if let Some(Err(error)) =
-            stop.run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise)))).await
+            stop.run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise, listens_on)))).await
         {
             tracing::error!(%error, "cannot answer DNS queries");
         }

@@ -163,7 +163,7 @@ fn planned_for_member(cluster: &Cluster, row: &TreeRow) -> Option<ProblemCard> {
         }
         Verdict::Short if row.kind == Kind::Process => ("starting", "is not ready yet", None),
         Verdict::Stopped if row.state == State::Waiting => {
-            ("paused", "is paused", Some(PageAction::Job(path.clone(), JobAction::Resume)))
+            ("paused", "is paused", Some(PageAction::Job(cluster.owner_of_schedule(path), JobAction::Resume)))
         }
         Verdict::Stopped if cluster.member(path).is_some_and(Member::is_held) => {
             ("stopped", "was stopped by an operator", Some(PageAction::Start(path.clone())))

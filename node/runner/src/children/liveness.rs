@@ -38,6 +38,14 @@ pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: P
     }
 }
 
+/// Reports a run without a liveness check as unhealthy when it sends `WATCHDOG=trigger`.
+pub async fn await_trigger(prober: Prober, mut notices: NoticeWatch) {
+    while !notices.now().is_triggered {
+        notices.changed().await;
+    }
+    prober.report(RunReport::Checked(Some(TRIGGERED.into())));
+}
+
 async fn after(pause: Duration, check: impl Future<Output = CheckResult>) -> CheckResult {
     sleep(pause).await;
     check.await

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::board::{BoardEntry, RunBoard, ShownRun};
-use super::liveness::watch_liveness;
+use super::liveness::{await_trigger, watch_liveness};
 use super::notify::{NoticeWatch, NotifySocket};
 use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe, Prober};
@@ -192,12 +192,18 @@ impl LocalRun {
             _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
             (None, Ready::Started) => None,
             (None, _) => Some(spawn(await_readiness(ready, options.ready, prober, notices))),
-            (Some(_), _) if self.spec.alive.is_none() && options.ready.recheck.is_none() => None,
+            (Some(_), _) if self.spec.alive.is_none() && !self.spec.notifies() && options.ready.recheck.is_none() => {
+                None
+            }
             (Some(_), _) => {
                 let alive = self.spec.alive.as_deref().cloned();
+                let trigger =
+                    (alive.is_none() && self.spec.notifies()).then(|| await_trigger(prober.clone(), notices.clone()));
                 let liveness = alive.map(|alive| watch_liveness(alive, options.alive_headers, prober.clone(), notices));
                 let readiness = recheck_readiness(ready, options.ready, prober);
-                Some(spawn(async { _ = tokio::join!(OptionFuture::from(liveness), readiness) }))
+                Some(spawn(async {
+                    _ = tokio::join!(OptionFuture::from(liveness), OptionFuture::from(trigger), readiness);
+                }))
             }
         };
     }

@@ -16,7 +16,7 @@ use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
+use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -35,8 +35,8 @@ use crate::logs::writer::{LogSettings, LogWriter};
 use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
 use crate::worker::WorkerHandle;
+use crate::worker::limits::WorkerLimits;
 use crate::worker::socket::WorkerSocket;
-use crate::worker::state::WorkerLimits;
 
 /// The shortest time between two searches for paths that can be forgotten.
 const FORGET_EVERY: Duration = Duration::from_secs(60 * 60);
@@ -231,7 +231,7 @@ impl RunTable {
         let log = Arc::new(LogSettings::of(spec));
         let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation, log.clone());
         let worker = mail.map(|(mailbox, socket)| {
-            let limits = limits(path, mailbox, spec);
+            let limits = WorkerLimits::of(path, mailbox, spec);
             let handling = Handling::new(self.traces.clone());
             WorkerHandle::open(
                 socket,
@@ -284,7 +284,7 @@ impl RunTable {
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
-            worker.change(limits(&run.path, mailbox, &spec));
+            worker.change(WorkerLimits::of(&run.path, mailbox, &spec));
         }
         let old = run.spec.checks();
         let new = spec.checks();
@@ -733,12 +733,6 @@ impl RunTable {
             }
         }
     }
-}
-
-fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimits {
-    let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
-    let is_in_pool = path.index().is_some();
-    WorkerLimits { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
 }
 
 #[cfg(test)]

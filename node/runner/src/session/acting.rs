@@ -97,6 +97,7 @@ impl<P: Processes> Runner<P> {
         for wanted in session.runs.adapt(desired) {
             self.processes.order(ChildOrder::Adapt(wanted.incarnation, wanted.spec.clone()));
         }
+        self.give_back_dropped_runs(desired);
     }
 
     /// Compares the runs with the leader's newest list once more, after the cluster has confirmed that this session

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pando_protocol::added::SUSPECT_NODES;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::session::Observation;
+use pando_protocol::session::{Desired, Observation};
 use pando_supervision::desired::Local;
 use tokio::time::Instant;
 
@@ -44,15 +44,32 @@ impl<P: Processes> Runner<P> {
         };
         let is_late = |(_, path, due): &(Incarnation, &Path, Instant)| due.elapsed() >= session.given_back.limit(path);
         let late = session.runs.unstarted().filter(is_late).map(|(incarnation, path, _)| (incarnation, path.clone()));
-        for (incarnation, path) in Vec::from_iter(late) {
+        let late = Vec::from_iter(late);
+        for (_, path) in &late {
             *session.given_back.0.entry(path.clone()).or_default() += 1;
-            if session.runs.state_of(incarnation) == Some(Local::Waiting) {
-                session.runs.promise(&path, incarnation);
-                session.observe(&self.voters, self.processes.now(), given_back(path, incarnation, why));
-            } else {
-                session.runs.withdraw(incarnation, why);
-                self.processes.order(ChildOrder::Withdraw(incarnation));
+        }
+        for (incarnation, path) in late {
+            self.give_back(incarnation, path, why);
+        }
+    }
+
+    /// Gives back the runs of jobs whose time the cluster has dropped, unless they have started.
+    pub(super) fn give_back_dropped_runs(&mut self, desired: &Desired) {
+        for wanted in desired.run.iter().filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped)) {
+            if self.runs().unstarted().any(|(incarnation, ..)| incarnation == wanted.incarnation) {
+                self.give_back(wanted.incarnation, wanted.path.clone(), "its time is skipped");
             }
+        }
+    }
+
+    fn give_back(&mut self, incarnation: Incarnation, path: Path, why: &'static str) {
+        let SessionState::Held(session) = &mut self.state else { return };
+        if session.runs.state_of(incarnation) == Some(Local::Waiting) {
+            session.runs.promise(&path, incarnation);
+            session.observe(&self.voters, self.processes.now(), given_back(path, incarnation, why));
+        } else {
+            session.runs.withdraw(incarnation, why);
+            self.processes.order(ChildOrder::Withdraw(incarnation));
         }
     }
 

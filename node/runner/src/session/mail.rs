@@ -135,6 +135,7 @@ fn fit_to_old_rules(result: &mut Word) {
         Word::RetryAfter { error, .. } => {
             format!("the usual delay applies, because a chosen one needs the rules of version {}; {error}", KEYS.since)
         }
+        Word::Hung { error } => error.clone(),
         Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => return,
     };
     *result = Word::Failed { error: shortened(error) };

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
 use pando_protocol::worker::{
-    Delivery, FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
+    Delivery, Extensions, FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, ToWorker,
 };
 use tokio::time::Instant;
 
+use super::limits::WorkerLimits;
 use super::window::{DeliveryWindow, Load};
 use crate::messages::{KillReason, Remains};
 
@@ -38,19 +39,6 @@ const QUOTED_BYTES: usize = 120;
 /// A worker that still runs this long after its socket closed is killed. The delay is needed because the socket of a
 /// dying process closes a moment before the node learns of the exit.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The limits from a run's spec. The spec may change while the run goes on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WorkerLimits {
-    /// A started message counts as hung after this long without progress.
-    pub handling_timeout: Duration,
-    /// The most messages that the worker may hold, even if it asks for more.
-    pub prefetch: u32,
-    /// Whether the worker's `ready` line makes its run ready.
-    pub makes_ready: bool,
-    /// Whether other workers may share the mailbox.
-    pub is_in_pool: bool,
-}
 
 /// What the node must do after a worker's line or a timeout: send reports to the cluster, and perhaps kill the worker.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -105,6 +93,13 @@ pub struct WorkerState {
     /// For each message that the worker has started: the time at which it last reported progress, and the delivery
     /// number.
     last_progress: BTreeSet<(Instant, u64)>,
+    /// When the worker last wrote a line. It is `None` if the worker has said nothing since it last started a message.
+    last_sign_of_life: Option<Instant>,
+    extensions: Extensions,
+    /// The hung deliveries whose handlers the worker was asked to end.
+    cancelled: BTreeSet<u64>,
+    /// The ids of the messages that the worker has failed since its last success, up to `suspect_after`.
+    failed: BTreeSet<String>,
     /// The time since which the worker has held messages without working on any.
     idle_since: Option<Instant>,
     closed_since: Option<Instant>,
@@ -149,6 +144,10 @@ impl WorkerState {
             waiting: VecDeque::new(),
             lines: VecDeque::new(),
             last_progress: BTreeSet::new(),
+            last_sign_of_life: None,
+            extensions: Extensions::default(),
+            cancelled: BTreeSet::new(),
+            failed: BTreeSet::new(),
             idle_since: None,
             closed_since: None,
             invalid_in_a_row: 0,
@@ -204,6 +203,7 @@ impl WorkerState {
         let later = |at: Instant| at + now.saturating_duration_since(at.max(since));
         self.began = self.began.map(later);
         self.idle_since = self.idle_since.map(later);
+        self.last_sign_of_life = self.last_sign_of_life.map(later);
         self.waiting.iter_mut().for_each(|(_, since, _)| *since = later(*since));
         self.last_progress =
             std::mem::take(&mut self.last_progress).into_iter().map(|(at, number)| (later(at), number)).collect();
@@ -222,6 +222,7 @@ impl WorkerState {
 
     /// Handles a line from the worker.
     pub fn handle_line(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
+        self.last_sign_of_life = Some(now);
         let result = match line {
             Line::Whole(line) => self.parse(line).and_then(|message| self.handle_message(message, now, outputs)),
             Line::TooLong => Err(format!("a line of more than {MAX_LINE} bytes")),
@@ -240,10 +241,13 @@ impl WorkerState {
     fn parse(&mut self, line: &[u8]) -> Result<FromWorker, String> {
         let has_key = |id: &str| self.numbers.get(id).is_some_and(|number| self.keyed.contains(number));
         let (message, is_left_out) = FromWorker::parse_for(line, has_key)?;
+        if self.readiness.is_none() {
+            self.extensions = Extensions::of(line);
+        }
         if is_left_out && !std::mem::replace(&mut self.has_warned_of_fields, true) {
             tracing::warn!(
                 "the fields for state and follow-ups in a worker's \"done\" have no effect, because its message has \
-                 no key and no follow-up has \"to\": if they should have one, send the message with a key"
+                 no key and no follow-up has a path in \"to\": if they should have one, send the message with a key"
             );
         }
         Ok(message)
@@ -270,10 +274,10 @@ impl WorkerState {
         if let Some(since) = self.closed_since {
             return Some(since + CLOSED_TIMEOUT);
         }
-        let unready = self.began.filter(|_| self.limits.makes_ready && self.readiness.is_none());
+        let unready = self.began.filter(|_| self.readiness.is_none()).zip(self.limits.ready_within);
         let hung = self.last_progress.first().map(|(at, _)| *at + self.limits.handling_timeout);
         let idle = self.idle_since.map(|since| since + self.limits.handling_timeout);
-        [unready.map(|began| began + READY_WITHIN), hung, idle].into_iter().flatten().min()
+        [unready.map(|(began, within)| began + within), hung, idle].into_iter().flatten().min()
     }
 
     /// Checks all timeouts of the worker. Messages that have waited too long on this node go back to the mailbox, and a
@@ -296,14 +300,36 @@ impl WorkerState {
         let deliveries: BTreeSet<u64> = hung.map(|(_, number)| *number).collect();
         let verdict = if is_over(self.closed_since, CLOSED_TIMEOUT) {
             KillReason::Closed
+        } else if !deliveries.is_empty() && self.extensions.cancels && self.cancelled.is_disjoint(&deliveries) {
+            return self.cancel(&deliveries, now);
         } else if !deliveries.is_empty() {
-            KillReason::Hung { limit, deliveries }
+            KillReason::Hung { limit, deliveries: self.suspects_of_hang(deliveries, now) }
         } else if is_over(self.idle_since, limit) {
             KillReason::Idle(limit)
         } else {
-            KillReason::Unready(READY_WITHIN)
+            KillReason::Unready(self.limits.ready_within.unwrap_or_default())
         };
         self.decide(verdict, outputs);
+    }
+
+    /// Asks the worker to end the handlers of hung messages. It is killed if one still runs after another timeout.
+    fn cancel(&mut self, deliveries: &BTreeSet<u64>, now: Instant) {
+        let mut ids: Vec<_> = self.numbers.iter().filter(|(_, number)| deliveries.contains(number)).collect();
+        ids.sort();
+        self.lines.extend(ids.into_iter().map(|(id, _)| ToWorker::Cancel { id: id.clone() }));
+        for number in deliveries {
+            self.start(*number, now, true);
+            self.cancelled.insert(*number);
+        }
+    }
+
+    /// One handler may block the whole worker. So the overdue messages are blamed alone only if the worker has shown
+    /// that it still works, both after its latest start and in the last half of the timeout.
+    fn suspects_of_hang(&self, overdue: BTreeSet<u64>, now: Instant) -> BTreeSet<u64> {
+        if self.last_sign_of_life.is_some_and(|at| now <= at + self.limits.handling_timeout / 2) {
+            return overdue;
+        }
+        self.last_progress.iter().map(|(_, number)| *number).collect()
     }
 
     /// Encodes the next lines for the worker into `to`, until `to` holds about 64 KiB. Further messages stay queued for
@@ -321,6 +347,7 @@ impl WorkerState {
             self.numbers.insert(message.id.clone(), number);
             let mut delivery = Delivery::new(message);
             delivery.details.asked = self.asked.contains(&number);
+            delivery.handling_timeout = self.extensions.timeouts.then_some(self.limits.handling_timeout);
             if delivery.key.is_some() {
                 self.keyed.insert(number);
             }
@@ -383,8 +410,14 @@ impl WorkerState {
 
     /// The number of further messages that the worker may get now.
     fn free_capacity(&self) -> usize {
+        self.window_size().min(self.prefetch()).saturating_sub(self.numbers.len())
+    }
+
+    /// The most messages that the worker may hold, apart from its prefetch. A message that was written to the worker cannot
+    /// be taken back, so a worker that keeps failing gets only what it can start.
+    fn window_size(&self) -> usize {
         let window = self.window.as_ref().map_or(usize::MAX, DeliveryWindow::size);
-        window.min(self.prefetch()).saturating_sub(self.numbers.len())
+        if self.failed.len() > 1 { window.min(self.concurrency) } else { window }
     }
 
     fn update_window(&mut self, now: Instant) {
@@ -400,7 +433,8 @@ impl WorkerState {
     /// The node holds messages back if it lets a slow worker in a pool have fewer than its prefetch. If no message is
     /// held back, this is `None`.
     fn stalls_at(&self) -> Option<Instant> {
-        let is_held_back = self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
+        let is_held_back =
+            self.window.is_some() && self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
         let (_, since, _) = self.waiting.get(self.free_capacity()).filter(|_| is_held_back)?;
         Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
     }
@@ -412,22 +446,45 @@ impl WorkerState {
         let staying = if is_stalled { self.free_capacity() } else { self.prefetch_left() };
         while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + QUEUED_TIMEOUT <= now) {
             let Some((number, ..)) = self.waiting.remove(staying) else { return };
-            self.held.remove(&number);
-            self.asked.remove(&number);
-            outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
+            self.return_untouched(number, outputs);
         }
         if is_stalled {
             // Ask the cluster to lower this worker's prefetch. Otherwise it would deliver the returned messages here
             // again.
-            self.lowered = self.window.as_ref().map(DeliveryWindow::size);
+            self.lowered = Some(self.window_size());
             outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
+        }
+    }
+
+    fn return_untouched(&mut self, number: u64, outputs: &mut Outputs) {
+        self.held.remove(&number);
+        self.asked.remove(&number);
+        outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
+    }
+
+    /// Counts the failures in a row. If they make the worker sick, the messages that wait for it go back to the mailbox.
+    fn note_result(&mut self, id: &str, outcome: &Word, outputs: &mut Outputs) {
+        match outcome {
+            Word::Done { .. } | Word::DoneWith(_) => self.failed.clear(),
+            Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
+                let most = self.limits.suspect_after as usize;
+                if self.failed.len() < most {
+                    self.failed.insert(id.to_owned());
+                }
+                while self.failed.len() >= most
+                    && let Some((number, ..)) = self.waiting.pop_front()
+                {
+                    self.return_untouched(number, outputs);
+                }
+            }
+            Word::Rejected { .. } | Word::Returned | Word::Untouched => {}
         }
     }
 
     /// If the prefetch was lowered because the worker stalled, asks the cluster to restore it once the worker may hold
     /// more messages again.
     fn restore_prefetch(&mut self, outputs: &mut Outputs) {
-        let size = self.window.as_ref().map_or(0, DeliveryWindow::size);
+        let size = self.window_size();
         if self.lowered.take_if(|lowered| size > *lowered).is_some() {
             outputs.ready = self.readiness;
         }
@@ -468,6 +525,7 @@ impl WorkerState {
             FromWorker::Started { id } => {
                 let number = self.number_of(&id)?;
                 if self.start(number, now, true) {
+                    self.last_sign_of_life = None;
                     outputs.begun.push(number);
                 }
             }
@@ -475,6 +533,7 @@ impl WorkerState {
                 let number = self.number_of(&id);
                 let is_started = |number: &u64| matches!(self.held.get(number), Some(DeliveryStage::Started { .. }));
                 match number {
+                    Ok(number) if self.cancelled.contains(&number) => {}
                     Ok(number) if is_started(&number) => _ = self.start(number, now, true),
                     // Ignore late progress for a message that the worker has recently finished. Even if the message was
                     // delivered again, the line may refer to the earlier attempt.
@@ -556,14 +615,17 @@ impl WorkerState {
             }
             self.last_result = Some(now);
             self.idle_since = None;
-            // Drop a reply that no sender waits for, because it would only enlarge the Raft log.
-            let outcome = match outcome {
+            let has_hung = self.cancelled.remove(&number);
+            let word = match outcome {
+                // Drop a reply that no sender waits for, because it would only enlarge the Raft log.
                 Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
+                Word::Failed { error } if has_hung && self.limits.counts_crashes => Word::Hung { error: error.clone() },
                 outcome => outcome.clone(),
             };
             self.asked.remove(&number);
             self.keyed.remove(&number);
-            outputs.settlements.push(Settlement { hand: number, word: outcome });
+            outputs.settlements.push(Settlement { hand: number, word });
+            self.note_result(&id, outcome, outputs);
             if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();
             }

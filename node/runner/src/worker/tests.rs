@@ -2,6 +2,7 @@
 
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::mail::{Headers, Readiness, Word};
+use pando_protocol::worker::READY_WITHIN;
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
@@ -88,7 +89,14 @@ impl SimulatedWorker {
 }
 
 fn limits(handling_timeout: Duration) -> WorkerLimits {
-    WorkerLimits { handling_timeout, prefetch: 10_000, makes_ready: true, is_in_pool: false }
+    WorkerLimits {
+        handling_timeout,
+        prefetch: 10_000,
+        ready_within: Some(READY_WITHIN),
+        suspect_after: 5,
+        counts_crashes: true,
+        is_in_pool: false,
+    }
 }
 
 fn hand(number: u64, bytes: usize) -> Hand {

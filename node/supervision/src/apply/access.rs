@@ -153,7 +153,7 @@ fn is_routine(cluster: &Cluster, change: &Change) -> bool {
         Operation::OnDemand(_)
         | Operation::Scale { .. }
         | Operation::Planned(PlannedChange::FilesFetched { .. })
-        | Operation::Job(_, JobAction::Run)
+        | Operation::Job(_, JobAction::Run | JobAction::RunFor(_))
         | Operation::CancelScheduled { ids: Some(_), .. } => true,
         _ => false,
     }

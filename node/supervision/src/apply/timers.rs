@@ -47,6 +47,24 @@ pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     attempt(cluster, wall, all).unwrap_or_else(|| one_by_one(cluster, wall))
 }
 
+/// Drops the runs of cron jobs that have waited for too long. These deadlines follow the wall clock, because cluster
+/// time stands still while the cluster is down. Call this before anything else can start such a run.
+pub(crate) fn drop_missed_runs(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
+    let mut schedules = Vec::new();
+    while let Some((_, id)) = cluster.timetable.by_missed.get_min().filter(|(at, _)| *at <= wall).cloned() {
+        cluster.timetable.edit(&id, |schedule| schedule.missed_at = None);
+        schedules.push(id);
+    }
+    if schedules.is_empty() {
+        return Vec::new();
+    }
+    let dropped = attempt(cluster, wall, |change| {
+        schedules.iter().for_each(|id| change.review_waiting_runs(id));
+        change.work_off_agenda();
+    });
+    dropped.unwrap_or_default()
+}
+
 fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     let mut events = Vec::new();
     while let Some((at, timer)) = first_due(cluster) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_protocol::backup::TreeStep;
 use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::mail::{Leftover, MAX_MAIL_BYTES, Payload};
+use pando_protocol::mail::{Leftover, Payload};
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
 
@@ -68,9 +68,10 @@ impl Transition<'_> {
         within_backup.raise_rules(self.cluster.head.rules);
         within_backup.mail().forget_all_workers();
         let bytes: u64 = saved.mail.values().map(|mailbox| mailbox.bytes).sum();
-        if self.cluster.head.mail_bytes + bytes > MAX_MAIL_BYTES {
+        let capacity = self.cluster.mail_capacity();
+        if self.cluster.head.mail_bytes + bytes > capacity {
             return Err(Rejection::NotRestored(format!(
-                "its mailboxes hold {bytes} bytes, and a cluster takes {MAX_MAIL_BYTES} in all; purge other messages first"
+                "its mailboxes hold {bytes} bytes, and a cluster takes {capacity} in all; purge other messages first"
             )));
         }
         // Children are placed only at the end of this command, so none starts between applying the spec and stopping
@@ -198,7 +199,7 @@ impl TimeShift {
             (letter.content, letter.at) = (self.content(&letter.content), self.time(letter.at));
         } else if let Part::Scheduled(_, _, _, content) = &mut part {
             *content = self.content(content);
-        } else if let Part::EndedId(_, (at, _), _) | Part::Reply(_, (at, _), _) = &mut part {
+        } else if let Part::EndedId(_, (at, _), ..) | Part::Reply(_, (at, _), _) = &mut part {
             *at = self.time(*at);
         }
         part

@@ -209,10 +209,11 @@ impl Transition<'_> {
         self.note(path, cause, false, why.into(), decision.into());
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
         let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
+        let runs_once = is_temporary && !self.cluster.is_on_every_node(path);
         let member = self.member(path);
         // Delete the child if it was removed from its tree. Also delete a dynamic temporary child that may have run, or
         // it would run a second time when its supervisor restarts.
-        if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
+        if member.removed || (runs_once && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
         // The run may have ended before its start delay, such as a backoff, was over. If the child's group is

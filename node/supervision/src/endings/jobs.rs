@@ -9,7 +9,7 @@ use pando_protocol::timestamp;
 
 use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
 use crate::placement::choice::fits_elsewhere_alone;
-use crate::state::cluster::{DownReason, Occasion, Process, Run, Stage, StopReason};
+use crate::state::cluster::{DownReason, JobExcuse, Occasion, Process, Run, Stage, StopReason};
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::groups::is_taken_down;
 use crate::state::intensity::{delay, pseudo_random};
@@ -29,6 +29,8 @@ pub(super) struct JobEnding {
     occasion: Option<Occasion>,
     /// The duration of the run. It is `None` if it is certain that no process has started.
     ran: Option<Duration>,
+    /// Whether the run was not to start any more.
+    is_dropped: bool,
 }
 
 impl Transition<'_> {
@@ -45,7 +47,8 @@ impl Transition<'_> {
             (_, Stage::Assigned) => Some(Duration::ZERO),
             (_, Stage::Started { at, .. } | Stage::Ready { at, .. }) => Some(self.now().saturating_sub(at)),
         };
-        Some(JobEnding { occasion, ran })
+        let is_dropped = self.cluster.process(path).is_some_and(Process::has_dropped_run);
+        Some(JobEnding { occasion, ran, is_dropped })
     }
 
     /// Records the result of a job's run, and decides whether the job runs again.
@@ -63,6 +66,19 @@ impl Transition<'_> {
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
             return match unwanted {
                 Some(why) => self.stay_down(path, run, cause, &why, start_delay),
+                None if ending.is_dropped
+                    && is_same_kind
+                    && let Some(Occasion { time: Some(time), .. }) = ending.occasion =>
+                {
+                    self.note(
+                        path,
+                        cause,
+                        false,
+                        PAYER.into(),
+                        format!("the time {} is skipped", timestamp::to_second(time)),
+                    );
+                    self.skip_time(path, time);
+                }
                 None if ending.occasion.is_some() && is_same_kind => self.run_again(path, cause, "starts", start_delay),
                 None => {
                     self.job(path).occasion = None;
@@ -77,6 +93,10 @@ impl Transition<'_> {
             let wall = self.wall();
             let job = self.job(path);
             (job.last_success, job.failure, job.succeeded) = (Some(wall), None, job.succeeded + 1);
+            if !has_new_work && !self.cluster.is_cron_job(path) {
+                self.job(path).excuse = JobExcuse::None;
+                self.remember_success(path);
+            }
         }
         let name = match occasion.time {
             Some(time) => format!("the run for {}", timestamp::to_second(time)),
@@ -108,9 +128,16 @@ impl Transition<'_> {
             let then = if is_cron { "" } else { "; runs again" };
             return self.begin_afresh(path, cause, format!("{name} {result}{then}"), start_delay);
         }
-        if *class == CauseClass::StartFailed && is_same_kind && self.has_another_node(path, run, cause) {
+        if *class == CauseClass::StartFailed
+            && is_same_kind
+            && !ending.is_dropped
+            && self.has_another_node(path, run, cause)
+        {
             self.job(path).occasion = Some(occasion);
             return self.run_again(path, cause, "tried on another node", Duration::ZERO);
+        }
+        if self.job(path).excuse == JobExcuse::Granted {
+            self.job(path).excuse = JobExcuse::Used;
         }
         if !has_succeeded && is_same_kind && occasion.failures < retries {
             let failures = occasion.failures + 1;

@@ -13,6 +13,7 @@ use crate::state::run_end::MAX_WHY;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
 use crate::tree::rollouts::note_passed_check;
+use crate::versions::RULES_8;
 
 impl Transition<'_> {
     /// Handles a runner's report about the liveness check of `run`.
@@ -21,7 +22,14 @@ impl Transition<'_> {
             return;
         }
         let since = run.failing.as_ref().map_or(self.now(), |failing| failing.since);
-        let why = failure.filter(|_| is_checked(&self.cluster, path)).map(|why| clipped(why, MAX_WHY));
+        // A child with a notify socket can send `WATCHDOG=trigger` even if it has no liveness check.
+        let is_triggered = self.cluster.follows(RULES_8)
+            && failure.is_some()
+            && self
+                .cluster
+                .process(path)
+                .is_some_and(|process| process.spec.alive.is_none() && process.spec.notifies());
+        let why = failure.filter(|_| is_triggered || is_checked(&self.cluster, path)).map(|why| clipped(why, MAX_WHY));
         match (&run.failing, why) {
             (None, Some(why)) => {
                 let text = format!("{path} is unhealthy on {}: the liveness check {why}", run.node);
@@ -39,7 +47,9 @@ impl Transition<'_> {
         if why.is_none() {
             note_passed_check(self, path, run);
         }
-        let Some((pool, index)) = place_in_pool(&self.cluster, path) else { return self.stop_if_unhealthy(path) };
+        let Some((pool, index)) = place_in_pool(&self.cluster, path).filter(|_| !is_triggered) else {
+            return self.stop_if_unhealthy(path);
+        };
         self.change_recovery(&pool, |recovery| {
             recovery.restarting.take_if(|restarting| restarting == path);
             recovery.waiting.remove(&(since, index));

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES};
+use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
 
 use super::context::Mail;
 use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, FailureRecord, LIFE_KEPT, Payer, SHORT_WHY};
 use crate::state::cluster::Run;
 use crate::state::intensity::pseudo_random;
-use crate::state::text::clipped;
+use crate::state::text::{clipped, quantity};
 
 impl Mail<'_> {
     /// Builds the record of an attempt that has just ended.
@@ -65,13 +65,20 @@ impl Mail<'_> {
         }
         // The attempt must be recorded even if the mailbox or the cluster is full. In that case, drop its standard
         // error and shorten its reason.
-        let is_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
+        let is_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
+        let has_rules_8 = self.has_rules_8();
         let mailbox = self.mailbox(at);
         if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
             attempt.stderr.clear();
             attempt.why.truncate(attempt.why.floor_char_boundary(SHORT_WHY));
         }
+        // Otherwise the errors of a long outage would fill the mailbox, and it would refuse new messages.
+        let saves_room =
+            has_rules_8 && attempt.how == AttemptEnd::Failed && mailbox.bytes >= mailbox.spec.max_bytes / 2;
         mailbox.failure_record(number, |failure_record| {
+            if saves_room {
+                failure_record.forget_failures();
+            }
             failure_record.last_worker = Some(attempt.worker.clone());
             failure_record.returns = if attempt.how == AttemptEnd::Returned { failure_record.returns } else { 0 };
             failure_record.make_room();
@@ -79,10 +86,26 @@ impl Mail<'_> {
         });
     }
 
-    /// The reason to store in a dead letter whose message has reached `max_attempts`.
-    pub(super) fn attempts_spent(&self, charged: u32) -> String {
-        let attempts = if charged == 1 && self.has_rules_4() { "attempt was" } else { "attempts were" };
-        format!("{charged} {attempts} charged to it, and max_attempts allows no more")
+    /// If a message has reached `max_attempts` or `max_crashes`, returns the reason to store in its dead letter.
+    pub(super) fn why_spent(&self, at: &Path, number: u64) -> Option<String> {
+        let mailbox = self.cluster.mailbox(at)?;
+        let message = mailbox.messages.get(number)?;
+        let charged = message.charged();
+        if mailbox.spec.max_attempts.are_spent(charged) {
+            let attempts = if charged == 1 && self.has_rules_4() { "attempt was" } else { "attempts were" };
+            return Some(format!("{charged} {attempts} charged to it, and max_attempts allows no more"));
+        }
+        mailbox.spec.is_spent(charged, message.crashes()).then(|| {
+            let times = quantity(self.cluster, message.crashes(), "time[|s]");
+            format!("it crashed or hung {times}, and max_crashes allows no more")
+        })
+    }
+
+    /// Counts a charged attempt towards `max_crashes` too.
+    pub(super) fn count_crash(&mut self, at: &Path, number: u64) {
+        if self.has_rules_8() {
+            self.mailbox(at).failure_record(number, |failure_record| failure_record.crashes += 1);
+        }
     }
 
     /// Charges one attempt to a message, which counts towards `max_attempts`.
@@ -106,12 +129,11 @@ impl Mail<'_> {
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
+        let why_spent = self.why_spent(at, number);
         let (has_rules_4, is_legacy, mailbox) = (self.has_rules_4(), self.is_legacy(), self.mailbox(at));
         mailbox.failure_record(number, |failure_record| failure_record.delivered = true);
         let Some(message) = mailbox.messages.get(number) else { return };
-        let charged = message.charged();
-        if mailbox.spec.max_attempts.are_spent(charged) {
-            let why = self.attempts_spent(charged);
+        if let Some(why) = why_spent {
             return self.die(at, number, DeathKind::Attempts, why);
         }
         if mailbox.closed.is_some() {
@@ -138,7 +160,38 @@ impl Mail<'_> {
     }
 }
 
+/// The most bytes of an error that a list or the reason of a dead letter quotes.
+const ERROR_LINE: usize = 200;
+
+impl Attempt {
+    /// The first line of the error. If that only announces a Python traceback, this is the last line instead.
+    pub(crate) fn error_line(&self) -> &str {
+        let mut lines = self.why.lines().map(str::trim).filter(|line| !line.is_empty());
+        let first = lines.next().unwrap_or_default();
+        let line = lines.next_back().filter(|_| first.ends_with("(most recent call last):")).unwrap_or(first);
+        &line[..line.floor_char_boundary(ERROR_LINE)]
+    }
+}
+
 impl FailureRecord {
+    /// The last attempt of this life that has failed or crashed.
+    pub(crate) fn last_failure(&self) -> Option<&Attempt> {
+        let mut attempts = self.attempts.iter().rev().map(Arc::as_ref).take_while(|attempt| attempt.life == self.life);
+        attempts.find(|attempt| matches!(attempt.how, AttemptEnd::Failed | AttemptEnd::Crashed))
+    }
+
+    /// Whether an error or a worker's last output contains this text.
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.attempts.iter().any(|attempt| attempt.why.contains(text) || attempt.stderr.contains(text))
+    }
+
+    /// Drops the records of all reported failures.
+    fn forget_failures(&mut self) {
+        let before = self.attempts.len();
+        self.attempts.retain(|attempt| attempt.how != AttemptEnd::Failed);
+        self.left_out += (before - self.attempts.len()) as u32;
+    }
+
     /// Drops one record from the middle of a message's list of attempts if that list is full. The first few and the
     /// newest records stay. The attempts since the last redrive have a limit of their own, so their first few and
     /// newest records stay too.

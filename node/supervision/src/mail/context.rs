@@ -13,7 +13,7 @@ use crate::state::cluster::Cluster;
 use crate::state::event_facts::EventFacts;
 use crate::state::subtree::ByText;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_4, RULES_7};
+use crate::versions::{RULES_4, RULES_7, RULES_8};
 
 /// Access to the mailboxes during one command.
 pub(crate) struct Mail<'a> {
@@ -31,6 +31,10 @@ impl Mail<'_> {
 
     pub(super) fn has_rules_4(&self) -> bool {
         self.cluster.follows(RULES_4)
+    }
+
+    pub(super) fn has_rules_8(&self) -> bool {
+        self.cluster.follows(RULES_8)
     }
 
     /// Whether the cluster still runs a version of the state machine before 7, in which the module `legacy` handles

@@ -179,7 +179,8 @@ impl Mail<'_> {
         for number in messages {
             if self.settle_doubt(at, number, payer) {
                 self.mailbox(at).failure_record(number, |failure_record| failure_record.suspicion = suspicion);
-                self.put_back(at, number, payer == Payer::Message);
+                let is_delayed = payer == Payer::Message && self.mailbox(at).spec.max_crashes.is_none();
+                self.put_back(at, number, is_delayed);
             }
         }
     }
@@ -196,7 +197,10 @@ impl Mail<'_> {
             failure_record.attempts.last_mut().into_iter().for_each(|attempt| Arc::make_mut(attempt).payer = payer);
         });
         match payer {
-            Payer::Message => self.charge_message(at, number),
+            Payer::Message => {
+                self.charge_message(at, number);
+                self.count_crash(at, number);
+            }
             Payer::OneOfSeveral => mailbox.counters.several += 1,
             Payer::Worker => mailbox.counters.worker_paid += 1,
             _ => mailbox.counters.unpaid += 1,
@@ -280,5 +284,6 @@ impl Mailbox {
 /// Whether the message has ever been charged for a crash, even before a redrive.
 fn has_crashed_a_worker(message: &Message) -> bool {
     let mut attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
-    attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)
+    message.crashes() > 0
+        || attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)
 }

@@ -1,5 +1,5 @@
-//! Cron schedules. The leader computes when a schedule is due. This module then sends the schedule's message, or
-//! reports that its job must run.
+//! Cron schedules. The leader computes when a schedule is due. This module then sends the schedule's message.
+//! `tree/cron_jobs.rs` starts the jobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Mail<'_> {
                 Some(known) => Schedule { spec: spec.clone(), ..Arc::unwrap_or_clone(known) },
                 None => {
                     let position = SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 };
-                    Schedule { spec: spec.clone(), position, last: None, lacks_room: false }
+                    Schedule::new(spec.clone(), position)
                 }
             };
             timetable.insert(id, Arc::new(schedule));
@@ -41,11 +41,12 @@ impl Mail<'_> {
         old.keys().for_each(|id| timetable.remove(id));
     }
 
-    /// Advances a schedule, and sends its message in the same command. If the schedule belongs to a job that is due,
-    /// returns the job's path and the due time instead.
-    pub fn step_schedule(&mut self, step: ScheduleStep, is_memory_short: bool) -> Option<(Path, u64)> {
-        let ScheduleStep { id, from, to, reason } = step;
-        let known = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from)?;
+    /// Advances a schedule, and sends its message in the same command. Returns `false` if the step is outdated.
+    pub fn step_schedule(&mut self, step: &ScheduleStep, is_memory_short: bool) -> bool {
+        let ScheduleStep { id, from, to, reason, .. } = step.clone();
+        let Some(known) = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from) else {
+            return false;
+        };
         let mut schedule = Schedule { position: to, ..Schedule::clone(known) };
         let mut due = None;
         match (reason, schedule.spec.missed) {
@@ -70,9 +71,8 @@ impl Mail<'_> {
         {
             self.disturbed(&id, &format!("cannot be planned: {why}"));
         }
-        let job = due.filter(|_| id.is_of_job).map(|time| (id.mailbox.clone(), time));
         self.cluster.timetable.insert(id, Arc::new(schedule));
-        job
+        true
     }
 
     /// Sends the message of a cron schedule. If the mailbox is full, the message is skipped only if the schedule's

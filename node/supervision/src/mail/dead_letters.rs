@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeathKind, Leftover, Letters, MAX_MAIL_BYTES};
+use pando_protocol::mail::{DeathKind, Leftover, Letters};
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
@@ -37,7 +37,8 @@ impl Mail<'_> {
         let (now, wall, is_legacy) = (self.now(), self.wall, self.is_legacy());
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
-        let is_cluster_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
+        let is_cluster_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
+        let names_error = self.has_rules_8() && matches!(kind, DeathKind::Attempts | DeathKind::Expired);
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take_holding_key(number) else { return };
         let first_of = message.content.key().filter(|_| !matches!(message.state, State::Behind(_)));
@@ -48,6 +49,9 @@ impl Mail<'_> {
         // for a key with a large state could use unlimited memory.
         if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
             why += "; there was no room to keep the state that it met";
+        }
+        if names_error && let Some(last) = message.failure_record.as_ref().and_then(|record| record.last_failure()) {
+            why += &format!("; the last error: {}", last.error_line());
         }
         match held {
             Some(key) => mailbox.keys.note_holder(key, number),
@@ -152,16 +156,14 @@ pub fn select<'m>(
 }
 
 fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
-    let Letters { ids: _, cause, worker, older_than, text } = letters;
+    let Letters { ids: _, cause, worker, older_than, text, key } = letters;
     let age = now.saturating_sub(letter.at);
-    let says = |text: &String| {
-        let mut attempts = letter.failure_record.attempts.iter();
-        letter.why.contains(text) || attempts.any(|one| one.why.contains(text) || one.stderr.contains(text))
-    };
+    let says = |text: &String| letter.why.contains(text) || letter.failure_record.mentions(text);
     let last = letter.failure_record.attempts.last().map(|attempt| &attempt.worker);
     cause.is_none_or(|cause| letter.kind == cause)
         && worker.as_ref().is_none_or(|worker| last == Some(worker))
         && older_than.is_none_or(|least| age >= least)
+        && key.as_deref().is_none_or(|key| letter.content.label().key.as_deref() == Some(key))
         && text.as_ref().is_none_or(says)
 }
 
@@ -171,7 +173,7 @@ impl FailureRecord {
         self.life += 1;
         (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
         (self.delivered, self.guilty, self.accusation) = (false, false, None);
-        (self.charged, self.suspicion) = (0, Suspicion::None);
+        (self.charged, self.crashes, self.suspicion) = (0, 0, Suspicion::None);
     }
 }
 

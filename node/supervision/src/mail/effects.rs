@@ -1,7 +1,7 @@
 //! Applies the effects of a `done` result: a new state for the message's key, and follow-up messages. Either all
 //! effects are applied, or none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::keyed::{Effects, FollowUp, StateChange};
@@ -11,7 +11,7 @@ use super::Delivery;
 use super::context::Mail;
 use super::overfull::Size;
 use super::permission::why_forbidden;
-use super::sending::Accepted;
+use super::sending::{Accepted, NewIds};
 use crate::state::cluster::Cluster;
 
 impl Mail<'_> {
@@ -20,7 +20,7 @@ impl Mail<'_> {
     pub(super) fn done_with(&mut self, held: &Delivery, node: &NodeName, mut effects: Effects) {
         let at = &held.mailbox;
         let key = self.mailbox(at).messages.get(held.message).and_then(|message| message.content.key().cloned());
-        let follow_ups = match self.check(&held.worker, key.is_some(), &mut effects) {
+        let follow_ups = match self.check(held, key.is_some(), &mut effects) {
             Ok(follow_ups) => follow_ups,
             Err(why) => {
                 return self.reject(held, node, &why, format!("the result of {} was refused: {why}", held.worker));
@@ -55,7 +55,7 @@ impl Mail<'_> {
     /// and returns each with its destination mailbox and its due time.
     fn check(
         &self,
-        worker: &Path,
+        held: &Delivery,
         has_key: bool,
         effects: &mut Effects,
     ) -> Result<Vec<(Path, Accepted, Option<u64>)>, String> {
@@ -63,13 +63,24 @@ impl Mail<'_> {
         if !has_key && effects.state != StateChange::Keep {
             return Err("it changes the state, but the message has no key; send the message with a key".into());
         }
+        let own_id = self.cluster.mail[&held.mailbox].messages.get(held.message).and_then(|own| own.content.id());
+        let mut ids = BTreeMap::<Path, NewIds>::new();
         let check = |(place, follow_up): (u64, FollowUp)| {
             let FollowUp { to, message, delay, .. } = follow_up;
             let refused = |why: String| format!("follow-up {place} cannot be sent: {why}");
-            check_target(self.cluster, worker, &to).map_err(refused)?;
+            check_target(self.cluster, &held.worker, &to).map_err(refused)?;
             let due = self.due_time(Some(SendTime::After(delay)));
             let due = due.map_err(|_| refused(format!("its delay is above {} days", MAX_DELAY.as_secs() / 86_400)))?;
-            Ok((to, Accepted::check(message, false).map_err(refused)?, due))
+            let checks_id = message.id.is_some() && self.has_rules_8();
+            if checks_id && to == held.mailbox && message.id.as_ref() == own_id {
+                let why = "it has the id of the message that sends it, and would be dropped as a repeat: give it another id, or none";
+                return Err(refused(why.into()));
+            }
+            let message = Accepted::check(message, false).map_err(refused)?;
+            if checks_id {
+                ids.entry(to.clone()).or_default().add(&self.cluster.mail[&to], &message).map_err(refused)?;
+            }
+            Ok((to, message, due))
         };
         (1..).zip(std::mem::take(&mut effects.follow_ups)).map(check).collect()
     }

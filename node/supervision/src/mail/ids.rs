@@ -9,7 +9,7 @@ use pando_protocol::mail::UNKNOWN_MESSAGE;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
-use super::{ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, MAIL_RULES, Mailbox, State};
+use super::{Content, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, MAIL_RULES, Mailbox, State};
 use crate::command::EventKind;
 use crate::versions::RULES_4;
 
@@ -66,17 +66,23 @@ impl Mailbox {
 
     /// The number of the message with this id. `7` also stands for `#7` unless a sender has used it as an id.
     pub fn find(&self, id: &str) -> Option<u64> {
-        let is_named = |number: u64| {
-            let dead = self.dead.get(&number).map(|letter| &letter.content);
-            let scheduled = self.scheduled.messages.get(&number).map(|(_, content)| content);
-            self.messages
-                .get(number)
-                .map(|message| &message.content)
-                .or(dead)
-                .or(scheduled)
-                .is_some_and(|one| one.id().is_some())
-        };
+        let is_named = |number: u64| self.content_of(number).is_some_and(|one| one.id().is_some());
         self.number_of(id).or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
+    }
+
+    /// The content of a message that is scheduled, waits, is in flight or is dead.
+    fn content_of(&self, number: u64) -> Option<&Content> {
+        let dead = || self.dead.get(&number).map(|letter| &letter.content);
+        let scheduled = || self.scheduled.messages.get(&number).map(|(_, content)| content);
+        self.messages.get(number).map(|message| &message.content).or_else(dead).or_else(scheduled)
+    }
+
+    /// Whether the mailbox knows this id from a message with another key.
+    pub(super) fn knows_with_another_key(&self, id: &str, key: Option<&Arc<str>>) -> bool {
+        self.ids.get(id).is_some_and(|number| match self.content_of(*number) {
+            Some(content) => content.key() != key,
+            None => self.ended_keys.get(number).is_some_and(|known| *known != key_hash(key)),
+        })
     }
 
     /// Handles the sender's id of a message that has left the mailbox. If `is_free` is set, the id can be used again at
@@ -105,6 +111,7 @@ impl Mailbox {
         let Some(oldest) = self.ended_ids.get_min().map(|(key, _)| *key) else { return };
         let Some(id) = self.ended_ids.remove(&oldest) else { return };
         self.id_bytes -= id_weight(&id);
+        self.ended_keys.remove(&oldest.1);
         if self.ids.get(&id) == Some(&oldest.1) {
             self.ids.remove(&id);
         }
@@ -135,4 +142,11 @@ pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &st
 /// The number of bytes that a remembered id counts against [`IDS_BYTES`](super::IDS_BYTES).
 pub fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
+}
+
+/// The FNV-1a hash of a key, which a remembered id stores to save memory. No key is empty, so the empty text stands for
+/// a message without one. The algorithm must never change, because snapshots contain its results.
+pub(super) fn key_hash(key: Option<&Arc<str>>) -> u64 {
+    let bytes = key.into_iter().flat_map(|key| key.bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }

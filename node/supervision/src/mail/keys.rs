@@ -1,4 +1,4 @@
-//! Runs the messages of each key one at a time, and lets operators delete the state of keys.
+//! Runs the messages of each key one at a time, and lets operators set or delete the state of keys.
 //!
 //! Only the first message of a key is in a delivery queue, and the others wait behind it. So the code that chooses,
 //! retries and blames messages need not know about keys.
@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pando_protocol::ids::Path;
-use pando_protocol::keyed::MAX_KEY;
+use pando_protocol::keyed::{MAX_KEY, MAX_STATE, check_key, state_weight};
 use pando_protocol::mail::Payload;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
 use super::dead_letters::MOVED_AT_ONCE;
-use super::sending::any_mailbox;
+use super::sending::{any_mailbox, open_mailbox, room_for};
 use super::{Chore, Mailbox, Message, State};
 use crate::state::event_facts::EventFacts;
 
@@ -57,6 +57,13 @@ impl Mailbox {
         self.bytes += self.keys.state_bytes;
     }
 
+    /// The bytes by which the mailbox grows if these keys get these states.
+    pub fn growth_by(&self, states: &[(String, Payload)]) -> u64 {
+        let old = states.iter().filter_map(|(key, _)| Some(state_weight(key, self.keys.states.get(key.as_str())?)));
+        let new = states.iter().map(|(key, state)| state_weight(key, state));
+        new.sum::<u64>().saturating_sub(old.sum())
+    }
+
     /// Deletes the states of up to `most` keys, and returns how many were deleted.
     pub(super) fn delete_some_states(&mut self, most: usize) -> usize {
         let keys: Vec<_> = self.keys.states.keys().take(most).cloned().collect();
@@ -65,7 +72,7 @@ impl Mailbox {
     }
 
     /// Whether a worker holds a message of this key.
-    fn is_running(&self, key: &str) -> bool {
+    pub(super) fn is_running(&self, key: &str) -> bool {
         let first = self.keys.lines.get(key).and_then(|line| self.messages.get(line.first));
         first.is_some_and(|message| matches!(message.state, State::Held(_)))
     }
@@ -78,12 +85,52 @@ impl Mailbox {
 }
 
 impl Mail<'_> {
+    /// Replaces the states of these keys, all or none. Returns their number.
+    pub fn set_states(&mut self, of: &Path, states: &[(String, Payload)]) -> Result<u64, Rejection> {
+        let mailbox = open_mailbox(self.cluster, of)?;
+        if states.len() > MOVED_AT_ONCE {
+            let what = format!("{} keys in one request", states.len());
+            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+        }
+        if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
+            let why = "is still deleting the state of its keys, so nothing was set: try again in a moment".into();
+            return Err(Rejection::WrongState { path: of.clone(), why });
+        }
+        let mut keys = BTreeSet::new();
+        for (place, (key, state)) in (1..).zip(states) {
+            let refusal =
+                |why: String| Rejection::BadRequest(format!("state {place} is refused, so nothing was set: {why}"));
+            check_key(key).map_err(refusal)?;
+            if state.len() > MAX_STATE {
+                return Err(refusal(format!("it has {} bytes, and at most {MAX_STATE} are allowed", state.len())));
+            }
+            if !keys.insert(key) {
+                return Err(refusal("its key occurs twice".into()));
+            }
+            if mailbox.is_running(key) {
+                return Err(still_runs(of, key, "set"));
+            }
+        }
+        if let growth @ 1.. = mailbox.growth_by(states) {
+            room_for(self.cluster, mailbox, of, 0, growth)?;
+        }
+        for (key, state) in states {
+            self.mailbox(of).set_state(&key.as_str().into(), Some(state.clone()));
+        }
+        let count = states.len() as u64;
+        if count > 0 {
+            self.report(of, EventFacts::StatesSet { count });
+        }
+        self.mail_changed(of);
+        Ok(count)
+    }
+
     /// Deletes the states of these keys, or of all keys if `keys` is `None`. Returns the number of states.
     pub fn delete_states(&mut self, from: &Path, keys: Option<&[String]>) -> Result<u64, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
         let Some(keys) = keys else {
             if let Some(key) = mailbox.running_key() {
-                return Err(still_runs(from, key));
+                return Err(still_runs(from, key, "deleted"));
             }
             let count = mailbox.keys.states.len() as u64;
             self.mailbox(from).sweep_states();
@@ -96,7 +143,7 @@ impl Mail<'_> {
             return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
         }
         let stored = |key: &String| match mailbox.keys.states.get_key_value(key.as_str()) {
-            _ if mailbox.is_running(key) => Err(still_runs(from, key)),
+            _ if mailbox.is_running(key) => Err(still_runs(from, key, "deleted")),
             Some((key, _)) => Ok(key.clone()),
             None => {
                 let key = &key[..key.floor_char_boundary(MAX_KEY)];
@@ -129,11 +176,11 @@ impl Mailbox {
     }
 }
 
-/// Refuses to delete the state of a key that has a message in flight, because the worker's result could restore the
+/// Refuses to change the state of a key that has a message in flight, because the worker's result could restore the
 /// state.
-fn still_runs(at: &Path, key: &str) -> Rejection {
+fn still_runs(at: &Path, key: &str, participle: &str) -> Rejection {
     let why = format!(
-        "has delivered a message of the key {key:?} to a worker, so nothing was deleted: try again, or run \
+        "has delivered a message of the key {key:?} to a worker, so nothing was {participle}: try again, or run \
          `pando mailbox pause {at}` first"
     );
     Rejection::WrongState { path: at.clone(), why }

@@ -82,10 +82,10 @@ impl Mail<'_> {
             self.end_closing(path);
         }
         let mailbox = self.mailbox(path);
-        // Check the waiting messages again if `max_attempts` or `max_node_losses` has changed. Some may have used up
+        // Check the waiting messages again if one of the limits on their attempts has changed. Some may have used up
         // their attempts now, and others may belong in another queue. Do the same for a reopened mailbox, whose
         // messages were not checked while it was closed.
-        let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_node_losses);
+        let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_crashes, spec.max_node_losses);
         if was_closed || limits(&mailbox.spec) != limits(spec) {
             mailbox.begin_sweep(Chore::Review);
         }

@@ -127,7 +127,8 @@ impl Mail<'_> {
         let Delivery { mailbox: at, message: number, worker, .. } = probe;
         let mailbox = self.mailbox(at);
         let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty();
-        let is_spent = mailbox.spec.max_attempts.are_spent(mailbox.messages[*number].charged());
+        let message = &mailbox.messages[*number];
+        let is_spent = mailbox.spec.is_spent(message.charged(), message.crashes());
         if !is_open || is_spent || !mailbox.workers[worker].is_ready() {
             return false;
         }

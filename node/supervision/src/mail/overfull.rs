@@ -56,7 +56,7 @@ impl Excess {
         Self {
             messages: mailbox.count() > 2 * u64::from(mailbox.spec.max_messages),
             bytes: mailbox.bytes > 2 * mailbox.spec.max_bytes,
-            cluster_bytes: cluster.head.mail_bytes > 2 * MAX_MAIL_BYTES,
+            cluster_bytes: cluster.head.mail_bytes > cluster.mail_capacity() + MAX_MAIL_BYTES,
         }
     }
 
@@ -72,7 +72,7 @@ impl Mail<'_> {
     /// `target` may be `at` itself, or may be paused until `at` has room. Neither could then shrink during the pause,
     /// and an operator would have to end the deadlock. So in that case `at` pauses only if the combined size has grown.
     ///
-    /// Likewise, if all mailboxes together hold over twice the cluster's byte limit, `at` pauses only if that size has
+    /// Likewise, if all mailboxes together are 512 MiB above the cluster's limit, `at` pauses only if that size has
     /// grown.
     pub(super) fn pause_if_overfull(&mut self, at: &Path, target: Path, before: Size) {
         let mut excess = Excess::of(self.cluster, &target);

@@ -48,13 +48,19 @@ impl Mail<'_> {
             |number: &u64| mailbox.messages.get(*number).is_some_and(|one| !matches!(one.state, State::Held(_)));
         let numbers =
             numbers_of(from, mailbox, ids, waits, "only waiting messages can be purged, so nothing was changed")?;
+        Ok(self.purge_numbers(from, &numbers))
+    }
+
+    /// Deletes waiting messages, and returns their number.
+    pub(super) fn purge_numbers(&mut self, from: &Path, numbers: &BTreeSet<u64>) -> u64 {
+        let mailbox = &self.cluster.mail[from];
         let names = first_few(numbers.iter().map(|number| mailbox.messages[*number].content.shown_id(*number)));
         numbers.iter().for_each(|number| self.purge(from, *number));
         if !numbers.is_empty() {
             self.event(EventKind::MailPurged, from, format!("an operator purged waiting messages of {from}: {names}"));
         }
         self.mail_changed(from);
-        Ok(numbers.len() as u64)
+        numbers.len() as u64
     }
 
     pub(super) fn purge_letter(&mut self, at: &Path, number: u64) {

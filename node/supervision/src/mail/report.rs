@@ -5,8 +5,8 @@ mod keys;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Headers, Letters, MailboxRow, MessageRow, MessageState,
-    Payload, Shown, WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Headers, Letters, MailboxRow, MessageFilter, MessageRow,
+    MessageState, Payload, Shown, WorkerRow,
 };
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
@@ -79,7 +79,7 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
 }
 
 fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
-    let Schedule { spec, position, last, lacks_room } = schedule;
+    let Schedule { spec, position, last, lacks_room, .. } = schedule;
     let (next, problem) = match &position.next {
         NextTime::Unplanned => (None, None),
         NextTime::At(next) => {
@@ -156,7 +156,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     }
     let next = mailbox.queues.delayed.get_min().map(|(until, _)| human(until.saturating_sub(cluster.head.now)));
     let next = next.filter(|_| mailbox.waiting() == mailbox.queues.delayed.len() as u64 + mailbox.keys.behind)?;
-    Some(format!("all that wait are in a delay; the next is due in {next}"))
+    Some(format!("all that wait are in a delay; the next is due in {next}, or now with `pando mailbox retry {path}`"))
 }
 
 /// One status entry for each worker of a mailbox, including workers that were removed from the tree but that the
@@ -242,7 +242,18 @@ pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterR
 
 /// A page of the messages that wait or are in flight, in the order in which they were sent.
 pub fn messages(cluster: &Cluster, of: &Path, page: Page) -> Result<Vec<MessageRow>, Rejection> {
+    matching_messages(cluster, of, &MessageFilter::default(), page)
+}
+
+/// A page of those messages that match a filter.
+pub fn matching_messages(
+    cluster: &Cluster,
+    of: &Path,
+    filter: &MessageFilter,
+    page: Page,
+) -> Result<Vec<MessageRow>, Rejection> {
     let rest = any_mailbox(cluster, of)?.messages.range(page.after.saturating_add(1)..);
+    let rest = rest.filter(|(_, message)| message.matches(filter));
     let rows = rest.map(|(number, message)| (message.weight(), message_row(of, number, message, page.whole)));
     Ok(first_rows(rows, page))
 }
@@ -298,7 +309,12 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
     let Message { content, failure_record, state } = message;
     let start = String::from_utf8_lossy(&content.payload.bytes()[..content.payload.len().min(PREVIEW_BYTES)]);
     let (payload, payload_base64) = if whole { payload(content) } else { (start.into(), None) };
-    let attempts = failure_record.iter().filter(|_| whole).flat_map(|failure_record| &failure_record.attempts);
+    let short = |last: &Attempt| AttemptRow { why: last.error_line().into(), ..attempt_row(last, false) };
+    let attempts = match failure_record {
+        Some(record) if whole => record.attempts.iter().map(|attempt| attempt_row(attempt, true)).collect(),
+        Some(record) => record.last_failure().map(short).into_iter().collect(),
+        None => Vec::new(),
+    };
     MessageRow {
         id: content.shown_id(number),
         number,
@@ -321,7 +337,7 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,
-        attempts: attempts.map(|attempt| attempt_row(attempt, true)).collect(),
+        attempts,
         attempts_left_out: failure_record.as_ref().map_or(0, |failure_record| failure_record.left_out),
         due: None,
     }
@@ -361,7 +377,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
         let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
         let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
-        return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX), last });
+        return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX).max(message.charged()), last });
     }
     // Take the newest reply. A message has several if it became a dead letter, and was then redriven and handled.
     let kept = mailbox.replied.get(&number).and_then(|at| mailbox.replies.get(&(*at, number)));

@@ -7,6 +7,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settleme
 use pando_protocol::schedule::MAX_DELAY;
 
 use super::context::Mail;
+use super::ids::key_hash;
 use super::{Delivery, Pace, Payer, Suspicion};
 use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
@@ -65,6 +66,10 @@ impl Mail<'_> {
             }
             Word::Failed { error } => self.failed(held, node, &error, None),
             Word::RetryAfter { error, after } => self.failed(held, node, &error, Some(after)),
+            Word::Hung { error } => {
+                self.count_crash(at, *number);
+                self.failed(held, node, &error, Some(Duration::ZERO));
+            }
             Word::Rejected { error } => {
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
                 self.reject(held, node, &error, why);
@@ -155,12 +160,16 @@ impl Mail<'_> {
         is_purged: bool,
     ) {
         let (now, is_id_free, is_legacy) = (self.now(), is_purged && self.has_rules_4(), self.is_legacy());
+        let keeps_key = self.has_rules_8() && !is_id_free;
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         if let Some(to) = message.content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, reply, is_legacy);
         }
         mailbox.end_id(now, number, message.content.id(), is_id_free);
+        if keeps_key && message.content.id().is_some() {
+            mailbox.ended_keys.insert(number, key_hash(message.content.key()));
+        }
     }
 }
 

@@ -1,13 +1,13 @@
 //! Accepts messages into a mailbox. The messages of one request are all accepted or all refused, for example if the
 //! mailbox is full. A message whose id is already known is not added again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{
-    Duplicates, Headers, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
-    NewMessage, Sent,
+    Duplicates, Headers, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MESSAGE_ID, MAX_PAYLOAD, NewMessage, Sent,
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -38,6 +38,22 @@ impl Accepted {
     }
 }
 
+/// The ids and keys of the messages that one request or result sends to one mailbox.
+#[derive(Default)]
+pub(super) struct NewIds(BTreeMap<Arc<str>, Option<Arc<str>>>);
+
+impl NewIds {
+    /// Refuses a message whose id is known with another key. It is no repeat, so it must not be dropped as one.
+    pub fn add(&mut self, mailbox: &Mailbox, Accepted { message, key, .. }: &Accepted) -> Result<(), String> {
+        let Some(id) = &message.id else { return Ok(()) };
+        let earlier = self.0.insert(id.clone(), key.clone());
+        if earlier.is_some_and(|earlier| earlier != *key) || mailbox.knows_with_another_key(id, key.as_ref()) {
+            return Err(format!("its id \"{id}\" belongs to a message with another key: give it an id of its own"));
+        }
+        Ok(())
+    }
+}
+
 impl Mail<'_> {
     /// Puts messages into the mailbox at `to`.
     pub fn send(
@@ -54,9 +70,21 @@ impl Mail<'_> {
             Accepted::check(message, is_legacy).map_err(|why| Rejection::BadMessage { index, why })
         });
         let messages = checked.collect::<Result<Vec<_>, _>>()?;
+        if self.has_rules_8() {
+            let mut ids = NewIds::default();
+            for (index, message) in (0..).zip(&messages) {
+                ids.add(mailbox, message).map_err(|why| Rejection::BadMessage { index, why })?;
+            }
+        }
         let (known, weight) = sort_out(mailbox, &messages);
         let due = self.due_time(when)?;
-        room_for(self.cluster, mailbox, to, (messages.len() - known.len()) as u64, weight)?;
+        if let Err(full) = room_for(self.cluster, mailbox, to, (messages.len() - known.len()) as u64, weight) {
+            let is_repeat = known.len() == messages.len();
+            let is_exempt = is_repeat || (due.is_none() && may_clear_state(mailbox, &messages, &known, weight));
+            if !is_exempt || !self.has_rules_8() {
+                return Err(full);
+            }
+        }
         Ok(self.put_in(to, messages, known, asks, due))
     }
 
@@ -192,7 +220,7 @@ fn refuse_bad(message: &NewMessage) -> Result<(), String> {
 /// the other messages.
 fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
     let (mut known, mut weight, mut next) = (Vec::new(), 0, mailbox.named + 1);
-    let mut earlier = std::collections::BTreeMap::new();
+    let mut earlier = BTreeMap::new();
     for (index, Accepted { message, key, .. }) in (0..).zip(messages) {
         let number = message.id.as_ref().and_then(|id| mailbox.ids.get(id).or_else(|| earlier.get(id)).copied());
         if let Some(number) = number {
@@ -206,6 +234,21 @@ fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
         weight += message.weight() + key.as_ref().map_or(0, |key| key.len() as u64);
     }
     (known, weight)
+}
+
+/// Whether a full mailbox admits these messages all the same. Each key with state may have one waiting message, so that
+/// its handler can clear that state. Such messages can become dead letters, so the exception ends at twice the limits.
+fn may_clear_state(mailbox: &Mailbox, messages: &[Accepted], known: &[Known], weight: u64) -> bool {
+    let has_waiting =
+        |key: &str| mailbox.keys.lines.get(key).is_some_and(|line| !line.behind.is_empty() || !mailbox.is_running(key));
+    let mut keys = BTreeSet::new();
+    let mut new = (0..).zip(messages).filter(|(index, _)| known.binary_search_by_key(index, |one| one.index).is_err());
+    let all_have_state = new.all(|(_, Accepted { key, .. })| {
+        key.as_ref().is_some_and(|key| mailbox.keys.states.contains_key(key) && !has_waiting(key) && keys.insert(key))
+    });
+    all_have_state
+        && (mailbox.dead.len() as u64) < 2 * u64::from(mailbox.spec.max_messages)
+        && mailbox.bytes - mailbox.keys.state_bytes + weight <= 2 * mailbox.spec.max_bytes
 }
 
 pub(super) fn room_for(
@@ -235,8 +278,9 @@ pub(super) fn room_for(
         return full(format!("it holds {holds} bytes{state}, the request has {weight}, and max_bytes is {most}"));
     }
     let holds = cluster.head.mail_bytes;
-    if holds + weight > MAX_MAIL_BYTES {
-        return full(format!("all mailboxes together hold {holds} bytes, and a cluster takes {MAX_MAIL_BYTES}"));
+    let capacity = cluster.mail_capacity();
+    if holds + weight > capacity {
+        return full(format!("all mailboxes together hold {holds} bytes, and a cluster takes {capacity}"));
     }
     Ok(())
 }

@@ -121,9 +121,11 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Whether one more charged attempt makes the message a dead letter.
+    /// Whether one more charged attempt can make the message a dead letter.
     pub fn is_last_attempt(&self, number: u64) -> bool {
-        self.messages.get(number).is_some_and(|message| self.spec.max_attempts.are_spent(message.charged() + 1))
+        self.messages
+            .get(number)
+            .is_some_and(|message| self.spec.is_spent(message.charged() + 1, message.crashes() + 1))
     }
 
     /// The times at which a mailbox must wake up for its paused or sick workers: when the earliest pause ends, and when

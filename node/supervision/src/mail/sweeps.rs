@@ -98,8 +98,7 @@ impl Mail<'_> {
                 if message.failure_record.is_none() || matches!(message.state, State::Behind(_)) {
                     return false;
                 }
-                let charged = message.charged();
-                if !mailbox.spec.max_attempts.are_spent(charged) {
+                if !mailbox.spec.is_spent(message.charged(), message.crashes()) {
                     let until = if let State::Delayed(until) = message.state { Some(until) } else { None };
                     // Requeue the message only if the mailbox is open. A closed mailbox is already purging its waiting
                     // messages or making them dead letters.
@@ -108,7 +107,7 @@ impl Mail<'_> {
                     }
                     return false;
                 }
-                let why = self.attempts_spent(charged);
+                let why = self.why_spent(at, number).unwrap_or_default();
                 self.set_aside(at, number, DeathKind::Attempts, why);
             }
             Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => {}
@@ -143,7 +142,10 @@ impl Mail<'_> {
                 ),
             ),
             Chore::Review => {
-                let why = "max_attempts allows no more attempts than they had";
+                let why = match self.mailbox(at).spec.max_crashes {
+                    Some(_) => "max_attempts or max_crashes allows no more attempts than they had",
+                    None => "max_attempts allows no more attempts than they had",
+                };
                 (
                     EventKind::MessageDead,
                     quantity(

@@ -12,7 +12,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Wanted};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 
-use crate::state::cluster::Cluster;
+use crate::state::cluster::{Cluster, Process};
 use crate::state::dependency_waits::DependencyStage;
 
 /// The runs that `node` should keep and end under `session`, or `None` if the session is over. `index` is the position
@@ -66,7 +66,10 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
         Arc::make_mut(&mut spec).local_restarts = cluster.member(path).map(|own| Box::new((own.restart, own.backoff)));
     }
     if let Some(time) = spec.job.as_ref().and_then(|_| cluster.process(path)?.occasion()?.time) {
-        Arc::make_mut(&mut spec).job.iter_mut().for_each(|job| job.scheduled_for = Some(time));
+        let is_dropped = cluster.process(path).is_some_and(Process::has_dropped_run);
+        if let Some(job) = &mut Arc::make_mut(&mut spec).job {
+            (job.scheduled_for, job.is_dropped) = (Some(time), is_dropped);
+        }
     }
     spec
 }

@@ -4,7 +4,7 @@ use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::{ChildSpec, Work};
 
 use crate::placement::fit::has_labels;
-use crate::state::cluster::{Member, Node};
+use crate::state::cluster::{Member, Node, Process};
 use crate::state::rollouts::{Replacement, ReplacementStage};
 use crate::state::transition::Transition;
 use crate::state::turns::{has_dependent_on_its_node, old_worker};
@@ -36,7 +36,8 @@ impl Transition<'_> {
             // A child that an operator has stopped stays in the tree, so that it does not start again when its node
             // returns.
             let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
-            let is_needed = node.is_some_and(|node| node.drained) && has_dependent_on_its_node(&self.cluster, &path);
+            let is_needed = (node.is_some_and(|node| node.drained) && has_dependent_on_its_node(&self.cluster, &path))
+                || self.cluster.process(&path).is_some_and(Process::runs_to_its_end);
             if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held && !is_needed {
                 leave_rollout(self, &path);
                 self.remove(&path, None);
@@ -57,6 +58,9 @@ impl Transition<'_> {
                     self.set_replacement(&path, part);
                 }
                 self.add_spawned(&path, ChildSpec { id, work: Work::Process(spec), ..child });
+                if self.cluster.timetable.of_job(at).is_some_and(|schedule| schedule.is_paused) {
+                    self.job(&path).paused = true;
+                }
             }
         }
     }

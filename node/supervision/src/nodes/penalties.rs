@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 
 use crate::nodes::sessions::run_of;
-use crate::state::cluster::{NodePenalty, Refusal, Stage};
+use crate::state::cluster::{NodePenalty, Process, Refusal, Run, Stage, StopReason};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
@@ -82,6 +82,15 @@ impl Transition<'_> {
         let Some(run) = run_of(&self.cluster, path, run, name, id).filter(|run| run.stage == Stage::Assigned) else {
             return;
         };
+        if self.cluster.process(path).is_some_and(Process::has_dropped_run) {
+            // The cluster has asked for this, so the node is not at fault.
+            self.run_over(
+                path,
+                Run { stopping: run.stopping.or(Some(StopReason::Skipped)), ..run },
+                RunEnd::NeverStarted,
+            );
+            return self.stop_next_run(path, name, id);
+        }
         self.penalize(name, &format!("it could not start {path} in time: {why}"));
         // After an outage all nodes are avoided, and the child would then come back to this one.
         self.count_failed_start(path, &run, format!("could not start in time: {}", clipped(why, MAX_WHY)));

@@ -61,13 +61,21 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
     Some(deployment)
 }
 
-/// The extra time that a client should wait for the deployment of this spec, to allow for job timeouts, slow starts and
+/// The extra time that a client should wait for the deployment of this spec, to allow for jobs, slow starts and
 /// `healthy_for`. The times are added up, because children may start one after the other.
 fn allowance(spec: &TreeSpec) -> Duration {
     let of_children = spec.children().into_iter().filter_map(|(_, child)| {
         let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };
-        let timeout = process.job.as_ref().filter(|job| job.schedule.is_none()).and_then(|job| job.timeout);
-        timeout.or(process.ready.within().filter(|within| *within > USUAL_START))
+        match process.job.as_ref().filter(|job| job.schedule.is_none()) {
+            Some(job) => {
+                let pauses: Duration = (0..job.retries)
+                    .map(|retry| child.backoff.longest(retry))
+                    .filter(|pause| *pause >= USUAL_START)
+                    .sum();
+                Some(job.timeout.unwrap_or_default() + pauses)
+            }
+            None => process.ready_within().filter(|within| *within > USUAL_START),
+        }
     });
     let healthy_for = spec.policies.update.values().map(|policy| policy.healthy_for).max();
     of_children.chain(healthy_for).fold(Duration::ZERO, Duration::saturating_add)

@@ -64,6 +64,16 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         EventFacts::JobSkips { time, obstacle } => {
             format!("{path} skips its times from {} on, because {obstacle}", timestamp::to_second(*time))
         }
+        EventFacts::JobMissed { time } => format!(
+            "{path} skips its time {}, because the run could not start within missed_after",
+            timestamp::to_second(*time)
+        ),
+        EventFacts::StatesSet { count } => {
+            format!("an operator set the state of {} of {path}", pando_protocol::human::count(*count, "key"))
+        }
+        EventFacts::MessagesRetried { count } => {
+            format!("an operator retried {} of {path} at once", pando_protocol::human::count(*count, "waiting message"))
+        }
         EventFacts::JobFailed { time, cause } => {
             let time = time.map(|time| format!(" for {}", timestamp::to_second(time))).unwrap_or_default();
             format!("{path}: the run{time} has failed: {cause}")

@@ -15,6 +15,7 @@ use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor,
     SupervisorPhase, Then,
 };
+use crate::state::event_facts::EventFacts;
 use crate::state::intensity::Window;
 use crate::state::subtree::entries_within;
 use crate::state::text::{budget, human};
@@ -34,7 +35,8 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
     let mut now = with_evidence(now_sentence(cluster, path, member), cluster, path)
-        + &liveness::of_pool(cluster, path).unwrap_or_default();
+        + &liveness::of_pool(cluster, path).unwrap_or_default()
+        + &sickness(cluster, path).unwrap_or_default();
     let mut next = next_sentence(cluster, path, member, &row, rows.as_slice());
     let mut gives_up = gives_up(cluster, path, member);
     if let Some(job) = jobs::story(cluster, path, member, &now) {
@@ -53,6 +55,30 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         avoided_nodes: avoided.into_values().flatten().collect(),
         row,
     })
+}
+
+/// Says that a worker is sick, or that a pool has such a worker, and why. The text continues a sentence.
+fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
+    let mailbox = cluster.mailbox(path).or_else(|| cluster.mailbox(&cluster.mailbox_of(path)?))?;
+    let (at, worker) = entries_within(&mailbox.workers, path).find(|(_, worker)| worker.is_sick())?;
+    let records = worker.setbacks.iter().flat_map(|setbacks| &setbacks.messages).filter_map(|number| {
+        let dead = mailbox.dead.get(number).map(|letter| &letter.failure_record);
+        dead.or_else(|| mailbox.messages.get(*number)?.failure_record.as_ref())
+    });
+    let own = records.flat_map(|record| &record.attempts).filter(|attempt| attempt.worker == *at);
+    // Other workers may have finished those messages, but the event of the sickness has an error too.
+    let mut of_events = cluster.events.values().filter_map(|event| match event.facts.as_deref() {
+        Some(EventFacts::WorkerSick { error, .. }) if event.path.as_ref() == Some(at) => error.lines().last(),
+        _ => None,
+    });
+    let error =
+        own.max_by_key(|attempt| attempt.ended).map(|attempt| attempt.error_line()).or_else(|| of_events.next_back());
+    Some(format!(
+        "; {} is sick, because it failed or crashed on {} in a row, and gets one at a time until it succeeds{}",
+        if at == path { "it" } else { at.as_str() },
+        pando_protocol::human::count(worker.different() as u64, "message"),
+        error.map(|error| format!("; the error: {error}")).unwrap_or_default()
+    ))
 }
 
 /// The cause of the newest end of a run at or below a member. After an escalation or a group restart, this is the cause

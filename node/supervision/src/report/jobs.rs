@@ -5,20 +5,71 @@ use pando_protocol::job::JobRow;
 use pando_protocol::timestamp;
 use pando_protocol::view::{State, TreeRow, Verdict};
 
-use crate::state::cluster::{Body, Cluster, Member, Process};
+use crate::state::cluster::{Body, Cluster, Member, Process, Stage};
 use crate::state::policies::has_succeeded;
-use crate::state::queries::{goes_on, is_drained};
+use crate::state::queries::{goes_on, is_drained, is_held_or_removed};
 use crate::state::schedules::NextTime;
 use crate::state::subtree::entries_within;
 use crate::state::text::{human, millis, quantity};
 
+/// A frequent job may go without a success for an hour, or for 15 minutes if it has never succeeded, as in the alert
+/// `PandoJobOverdue`.
+const PATIENCE_MS: u64 = 3_600_000;
+const FIRST_PATIENCE_MS: u64 = 900_000;
+
 /// The jobs at and below `from`, or all of them, in order of path.
 pub fn jobs(cluster: &Cluster, from: Option<&Path>) -> Vec<JobRow> {
-    let row = |(path, member): (&Path, &std::sync::Arc<Member>)| Some(job_row(cluster, path, as_job(member)?));
+    let row = |(path, member): (&Path, &std::sync::Arc<Member>)| {
+        let mut row = job_row(cluster, path, as_job(member)?);
+        row.problem = row.problem.or_else(|| overdue_now(cluster, path));
+        Some(row)
+    };
     match from {
         Some(top) => entries_within(&cluster.members, top).filter_map(row).collect(),
         None => cluster.members.iter().filter_map(row).collect(),
     }
+}
+
+/// Why a cron job is overdue at the wall-clock time `wall`, if it is.
+///
+/// A job is overdue if it has not succeeded since the last but one time of its schedule. A frequent job gets an hour,
+/// unless a run has skipped two times and takes more than twice as long as the one before.
+pub fn overdue(cluster: &Cluster, path: &Path, wall: u64) -> Option<String> {
+    let job = cluster.process(path).filter(|process| process.spec.cron().is_some())?.job.as_ref()?;
+    let expected = job.last_times[0];
+    if job.paused || job.last_success.unwrap_or(0) >= expected || is_held_or_removed(cluster, path) {
+        return None;
+    }
+    if let Some(run) = cluster.run(path)
+        && let age = cluster.head.now.saturating_sub(run.since)
+        && wall.saturating_sub(millis(age)) < expected
+        && age > job.last_duration.unwrap_or_default() * 2
+    {
+        let verb = if run.stage == Stage::Assigned { "started" } else { "ended" };
+        let age = pando_protocol::human::duration(age);
+        return Some(format!("its run on {} has not {verb} for {age}, so it skips its times", run.node));
+    }
+    match job.last_success {
+        Some(at) => {
+            (wall > at + PATIENCE_MS).then(|| format!("it has not succeeded since {}", timestamp::to_second(at)))
+        }
+        None => {
+            let first = if job.first_time > 0 { job.first_time } else { expected };
+            (wall > first + FIRST_PATIENCE_MS).then(|| "it has never succeeded".into())
+        }
+    }
+}
+
+/// The state has no wall clock, so this counts from the time of the newest event.
+fn overdue_now(cluster: &Cluster, path: &Path) -> Option<String> {
+    let newest = cluster.events.values().next_back()?;
+    let wall = newest.wall + millis(cluster.head.now.saturating_sub(newest.at));
+    overdue(cluster, path, wall).map(|why| format!("it is overdue: {why}"))
+}
+
+/// Whether the last run of a job has failed, or its schedule cannot be planned.
+pub fn has_job_failed(cluster: &Cluster, path: &Path) -> bool {
+    cluster.process(path).is_some_and(|process| job_row(cluster, path, process).problem.is_some())
 }
 
 fn as_job(member: &Member) -> Option<&Process> {
@@ -34,7 +85,7 @@ fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
         (row.succeeded, row.failed, row.skipped) = (job.succeeded, job.failed, job.skipped);
         row.problem = job.failure.as_ref().map(|why| format!("its last run has failed: {why}"));
     }
-    if let Some(schedule) = cluster.timetable.of_job(path) {
+    if let Some(schedule) = cluster.job_schedule(path) {
         (row.cron, row.zone) = (Some(schedule.spec.cron.to_string()), Some(schedule.spec.zone.to_string()));
         match &schedule.position.next {
             NextTime::Unplanned => {}
@@ -82,6 +133,10 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if let Some(waiting) = row.waiting.as_mut().filter(|_| job.active && !job.paused && job.next.is_some()) {
         waiting.push_str(&format!("; then {}", next_time(&job)));
     }
+    if let Some(why) = overdue_now(cluster, &row.path).filter(|_| job.problem.is_none()) {
+        (row.alive, row.verdict) = (0, Verdict::Waiting);
+        row.waiting = Some(row.waiting.take().map_or(why.clone(), |waiting| format!("{waiting}; {why}")));
+    }
 }
 
 fn end_of_run(cluster: &Cluster, path: &Path) -> String {
@@ -127,6 +182,9 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
         _ => (now.trim_end_matches(" and is ready").to_owned(), None),
     };
     now.extend(job.problem.iter().map(|problem| format!("; {problem}")));
+    if cluster.is_excused(path) {
+        now += "; that blocks nothing, because it had succeeded for the spec that a revert has restored";
+    }
     if job.skipped > 0 {
         now += &format!("; it has skipped {}", quantity(cluster, job.skipped, "time[|s]"));
     }

@@ -142,15 +142,13 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
     settled.missing.splice(..0, progress.take(SHOWN));
     if updates.iter().any(|(_, rollout)| rollout.halted.is_some()) {
         settled.stuck = update_story(cluster, path);
-    } else if !settled.updating {
+    } else if settled.updating {
+        // An update that waits for a failed job cannot finish.
+        let mut awaited = rows.iter().filter_map(|row| cluster.dependency_waits.waiting().get(&row.path));
+        settled.stuck = awaited.find_map(|(_, at)| failed_for_good(cluster, at).filter(|_| cluster.is_job(at)));
+    } else {
         let below = rows.iter().filter(|row| row.state == State::Failed).map(|row| row.path.clone());
-        settled.stuck = below.chain(upwards(path)).find_map(|at| {
-            let cause = cluster.member(&at).filter(|member| member.has_failed_alone())?.last_cause()?;
-            let verb = if cluster.is_job(&at) { "job run" } else { "start" };
-            Some(format!(
-                "{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"
-            ))
-        });
+        settled.stuck = below.chain(upwards(path)).find_map(|at| failed_for_good(cluster, &at));
         let convicted = || {
             let row = rows.iter().find(|row| row.configured > 0 && row.verdict == Verdict::Quarantined)?;
             let at = &row.path;
@@ -169,4 +167,11 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
         };
         settled.stuck = settled.stuck.take().or_else(convicted).or_else(stranded);
     }
+}
+
+fn failed_for_good(cluster: &Cluster, at: &Path) -> Option<String> {
+    let cause =
+        cluster.member(at).filter(|member| member.has_failed_alone() && !cluster.is_excused(at))?.last_cause()?;
+    let verb = if cluster.is_job(at) { "job run" } else { "start" };
+    Some(format!("{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"))
 }

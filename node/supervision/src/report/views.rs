@@ -388,7 +388,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
     };
     let is_missing = |row: &&TreeRow| match row.state {
         // `pando wait` does not wait for the runs of a cron job, unless a new spec makes it a plain job.
-        _ if cluster.stays_cron_job(&row.path) => false,
+        _ if cluster.stays_cron_job(&row.path) || cluster.is_excused(&row.path) => false,
         State::Running => row.alive == 0 && cluster.is_job(&row.path),
         State::Finished => false,
         State::Stopped => cluster.member(&row.path).is_some_and(|member| is_missed(cluster, &row.path, member)),

@@ -41,7 +41,7 @@ mod penalty;
 mod plan;
 
 pub use children::{Children, Tail};
-pub use job::{JobState, Occasion};
+pub use job::{JobExcuse, JobStart, JobState, Occasion};
 pub use liveness::{FailingCheck, PoolRecovery};
 pub use member::{
     Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
@@ -144,6 +144,9 @@ pub struct Head {
     /// Whether a whole backup was restored into this cluster. Such a cluster never yields to another of its name.
     #[serde(default, with = "added::WasRestored")]
     pub was_restored: bool,
+    /// The bytes of messages for which the voters have memory, as a leader has last recorded them, or else 0.
+    #[serde(default, with = "added::MailCapacity")]
+    pub mail_capacity: u64,
 }
 
 impl Default for Head {
@@ -165,6 +168,7 @@ impl Default for Head {
             cluster_id: None,
             revoked: OrdMap::new(),
             was_restored: false,
+            mail_capacity: 0,
         }
     }
 }

@@ -103,6 +103,21 @@ pub enum EventFacts {
         /// The number of restored dead letters.
         dead_letters: u64,
     },
+    /// An operator has set the state of keys of a mailbox.
+    StatesSet {
+        /// The number of keys.
+        count: u64,
+    },
+    /// An operator has let messages skip their retry delay.
+    MessagesRetried {
+        /// The number of messages.
+        count: u64,
+    },
+    /// A cron job has skipped a time, because its run could not start within `missed_after`.
+    JobMissed {
+        /// The scheduled time.
+        time: u64,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -143,7 +158,9 @@ impl EventFacts {
             Self::JobRun => EventKind::MemberStarted,
             Self::JobPaused => EventKind::JobPaused,
             Self::JobResumed => EventKind::JobResumed,
-            Self::JobSkips { .. } => EventKind::ScheduleDisturbed,
+            Self::StatesSet { .. } => EventKind::StateSet,
+            Self::MessagesRetried { .. } => EventKind::MessagesRetried,
+            Self::JobSkips { .. } | Self::JobMissed { .. } => EventKind::ScheduleDisturbed,
             Self::JobFailed { .. } => EventKind::JobFailed,
             Self::StatesDeleted { .. } => EventKind::MailPurged,
             Self::SpareAdded => EventKind::ChildSpawned,

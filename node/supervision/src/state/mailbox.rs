@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::added;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
-use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Payload, Readiness};
+use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, MAX_MAIL_BYTES, Payload, Readiness};
 use pando_protocol::spec::MailboxSpec;
 use serde::{Deserialize, Serialize};
 
@@ -92,6 +92,9 @@ pub struct Mailbox {
     pub ids: OrdMap<Arc<str>, u64>,
     /// The remembered ids of done or purged messages, by the time of their end and their number.
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
+    /// The hashed keys of the messages in `ended_ids`, by number. Those that ended before version 8 have none.
+    #[serde(skip)]
+    pub ended_keys: OrdMap<u64, u64>,
     /// The memory that the entries of `ended_ids` take.
     pub id_bytes: u64,
     /// The memory for this mailbox's remembered message ids, as the cluster-wide total counts it. The total is updated
@@ -286,6 +289,9 @@ pub struct FailureRecord {
     /// Whether the message is suspected of a crash, which limits the messages that may run beside it.
     #[serde(default, with = "added::MessageSuspicion")]
     pub suspicion: Suspicion,
+    /// How many of the `charged` attempts were crashes or hangs.
+    #[serde(default, with = "added::MessageCrashes")]
+    pub crashes: u32,
 }
 
 impl Default for FailureRecord {
@@ -304,6 +310,7 @@ impl Default for FailureRecord {
             attempts: Vec::new(),
             left_out: 0,
             suspicion: Suspicion::None,
+            crashes: 0,
         }
     }
 }
@@ -514,6 +521,11 @@ impl Message {
         self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged)
     }
 
+    /// How many of the charged attempts were crashes or hangs.
+    pub fn crashes(&self) -> u32 {
+        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.crashes)
+    }
+
     /// The number of attempts charged to the message since it was sent or last redriven, plus those that will be
     /// charged unless the worker turns out to be at fault.
     pub fn counted(&self) -> u32 {
@@ -608,6 +620,11 @@ impl Worker {
 }
 
 impl Cluster {
+    /// The most bytes that all mailboxes may hold together.
+    pub fn mail_capacity(&self) -> u64 {
+        self.head.mail_capacity.max(MAX_MAIL_BYTES)
+    }
+
     /// The mailbox at `path`.
     pub fn mailbox(&self, path: &Path) -> Option<&Mailbox> {
         self.mail.get(path).map(Arc::as_ref)
@@ -628,7 +645,7 @@ impl Cluster {
 pub enum Chore {
     /// The waiting messages are purged.
     PurgeWaiting,
-    /// The waiting messages are checked against a changed `max_attempts` or `max_node_losses`.
+    /// The waiting messages are checked against a changed `max_attempts`, `max_crashes` or `max_node_losses`.
     Review,
     /// The mailbox is closed, and its waiting messages become dead letters.
     SetAside,

@@ -65,6 +65,7 @@ impl Cluster {
                 self.stays_cron_job(path)
                     && process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
             }
+            Body::Process(process) if process.spec.job.is_some() && self.is_excused(path) => true,
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(process) if process.spec.job.is_some() => false,
             Body::Process(_) => self.healthy_run(path).is_some(),

@@ -40,6 +40,7 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
             | StopReason::Drain
             | StopReason::Move
             | StopReason::Rebalance
+            | StopReason::Skipped
             | StopReason::Timeout,
         ) => false,
     }

@@ -70,6 +70,19 @@ pub struct Schedule {
     pub last: Option<(u64, u64)>,
     /// Whether the last scheduled time was skipped because the mailbox was full.
     pub lacks_room: bool,
+    /// When a run that this schedule has asked for is missed, unless it has started by then.
+    #[serde(default, with = "added::MissedAt")]
+    pub missed_at: Option<u64>,
+    /// Whether an operator has paused a job on every node. The job of a node that joins then begins paused.
+    #[serde(default, with = "added::PausedSchedule")]
+    pub is_paused: bool,
+}
+
+impl Schedule {
+    /// A schedule that has not fired yet.
+    pub fn new(spec: ScheduleSpec, position: SchedulePosition) -> Self {
+        Self { spec, position, last: None, lacks_room: false, missed_at: None, is_paused: false }
+    }
 }
 
 /// The progress of a schedule: the times that have been handled, and the next one.
@@ -128,6 +141,9 @@ pub struct Timetable {
     pub by_handled: OrdSet<(u64, ScheduleId)>,
     /// The mailboxes, ordered by the due time of their first scheduled message.
     pub mailboxes: OrdSet<(u64, Path)>,
+    /// The schedules that have a [`Schedule::missed_at`], ordered by it.
+    #[serde(skip)]
+    pub by_missed: OrdSet<(u64, ScheduleId)>,
 }
 
 impl Timetable {
@@ -144,8 +160,11 @@ impl Timetable {
 
     /// The schedule of one job.
     pub fn of_job(&self, job: &Path) -> Option<&Schedule> {
-        let mut own = self.from(job).take_while(|(id, _)| id.mailbox == *job);
-        own.find(|(id, _)| id.is_of_job).map(|(_, schedule)| schedule.as_ref())
+        self.id_of_job(job).map(|id| self.schedules[id].as_ref())
+    }
+
+    pub(crate) fn id_of_job(&self, job: &Path) -> Option<&ScheduleId> {
+        self.from(job).map(|(id, _)| id).take_while(|id| id.mailbox == *job).find(|id| id.is_of_job)
     }
 
     /// The schedules of the jobs below a supervisor.
@@ -163,6 +182,7 @@ impl Timetable {
         self.remove(&id);
         self.by_due.insert((schedule.position.due(), id.clone()));
         self.by_handled.insert((schedule.position.latest(), id.clone()));
+        self.by_missed.extend(schedule.missed_at.map(|at| (at, id.clone())));
         self.schedules.insert(id, schedule);
     }
 
@@ -170,6 +190,15 @@ impl Timetable {
         let Some(old) = self.schedules.remove(id) else { return };
         self.by_due.remove(&(old.position.due(), id.clone()));
         self.by_handled.remove(&(old.position.latest(), id.clone()));
+        if let Some(at) = old.missed_at {
+            self.by_missed.remove(&(at, id.clone()));
+        }
+    }
+
+    pub(crate) fn edit(&mut self, id: &ScheduleId, edit: impl FnOnce(&mut Schedule)) {
+        let mut schedule = self.schedules[id].clone();
+        edit(Arc::make_mut(&mut schedule));
+        self.insert(id.clone(), schedule);
     }
 
     /// Sets the timer of a mailbox to the due time of its first scheduled message.
@@ -202,6 +231,18 @@ pub struct ScheduleStep {
     pub to: SchedulePosition,
     /// Why the schedule advances.
     pub reason: StepReason,
+    /// The times that a job skips after the one in [`StepReason::Missed`].
+    #[serde(default, with = "added::LaterMissedTimes")]
+    pub later: Option<LaterTimes>,
+}
+
+/// The times that a job has missed after the first one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaterTimes {
+    /// The number of these times.
+    pub count: u64,
+    /// The last two missed times that the leader has computed, the older one first.
+    pub last: [u64; 2],
 }
 
 /// Why a schedule advances.

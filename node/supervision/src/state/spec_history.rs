@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use imbl::OrdSet;
+use pando_protocol::added;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::spec::TreeSpec;
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,9 @@ pub struct KeptSpec {
     pub is_complete: bool,
     /// Why Pando has automatically reverted the tree to this spec. The next apply or revert clears it.
     pub restored_because: Option<String>,
+    /// The jobs without a schedule that have succeeded for this spec.
+    #[serde(default, with = "added::SucceededJobs")]
+    pub succeeded_jobs: OrdSet<Path>,
 }
 
 impl WorkingState<'_> {
@@ -99,6 +104,7 @@ impl KeptSpec {
             is_current: true,
             is_complete: false,
             restored_because: None,
+            succeeded_jobs: OrdSet::new(),
         }
     }
 }

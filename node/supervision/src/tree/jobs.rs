@@ -9,21 +9,20 @@
 //!
 //! A job is a temporary child, so no other rule starts it again. Between its runs, a cron job is down as finished.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{ProcessSpec, TreeSpec};
+use pando_protocol::spec::ProcessSpec;
 
-use crate::state::cluster::{Cluster, DownReason, JobState, Occasion, Process, ProcessPhase, Run, Stage, StopReason};
+use crate::state::cluster::{
+    Cluster, DownReason, JobExcuse, JobStart, JobState, Member, Occasion, Process, ProcessPhase, Run, Stage, StopReason,
+};
 use crate::state::event_facts::{EventFacts, JobObstacle};
 use crate::state::queries::{goes_on, is_held_or_removed};
-use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition};
-use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::steps::NEXT_STEP;
 use crate::state::transition::Transition;
 use crate::tree::operators::known;
 
@@ -66,61 +65,58 @@ impl Transition<'_> {
         self.report(path, None, EventFacts::JobFailed { time, cause: message.into() });
     }
 
-    fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
-        self.job(path).occasion = Some(Occasion { time, failures: 0 });
+    pub(super) fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
+        let job = self.job(path);
+        (job.occasion, job.start) = (Some(Occasion { time, failures: 0 }), JobStart::Usual);
+        if job.excuse == JobExcuse::Used {
+            job.excuse = JobExcuse::Granted;
+        }
         self.member_for_review(path).forget_failures();
         self.wait_for_node(path, after);
-    }
-
-    /// Starts a cron job for the scheduled time `time`. If the job cannot start now, that time counts as skipped.
-    pub fn job_is_due(&mut self, path: &Path, time: u64) {
-        self.count_work(CHILD);
-        if !self.cluster.is_job(path) || is_held_or_removed(&self.cluster, path) || self.job(path).paused {
-            return;
-        }
-        let obstacle = obstacle(&self.cluster, path);
-        let job = self.job(path);
-        job.last_times = [job.last_times[1], time];
-        job.skipped += u64::from(obstacle.is_some());
-        let was_skipping = std::mem::replace(&mut job.is_skipping, obstacle.is_some());
-        match obstacle {
-            None => self.begin_occasion(path, Some(time), Duration::ZERO),
-            Some(obstacle) if !was_skipping => self.report(path, None, EventFacts::JobSkips { time, obstacle }),
-            Some(_) => {}
-        }
     }
 
     /// Runs, pauses or resumes a job at an operator's request.
     pub fn change_job(&mut self, path: &Path, action: JobAction) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
-        let refusal = |why: String| Err(Rejection::WrongState { path: path.clone(), why });
-        if !self.cluster.is_job(path) {
-            return refusal(
-                "is not a job: only a child with cron or job = true is, and `pando job ls` lists them".into(),
-            );
-        }
-        if action == JobAction::Run {
-            if let Some(why) = obstacle(&self.cluster, path) {
-                return refusal(format!(
-                    "cannot run now, because {why}: `pando explain {path}` says what it waits for"
-                ));
+        let changed = match action {
+            _ if !self.cluster.is_job(path) && !self.cluster.is_cron_pool(path) => {
+                Err("is not a job: only a child with cron or job = true is, and `pando job ls` lists them".into())
             }
-            self.begin_occasion(path, None, Duration::ZERO);
-            self.report(path, None, EventFacts::JobRun);
-            return Ok(vec![Difference::new(path.clone(), DifferenceKind::Started)]);
+            JobAction::Run => return self.run_jobs(path, None),
+            JobAction::RunFor(_) if self.cluster.job_schedule(path).is_none() => {
+                Err("has no cron schedule, so it cannot run for a time: leave the time out".into())
+            }
+            JobAction::RunFor(time) if time > self.wall() => Err(
+                "can make up only for a time that has passed: check the time, which is in UTC unless it has an offset"
+                    .into(),
+            ),
+            JobAction::RunFor(time) => return self.run_jobs(path, Some(time)),
+            _ => self.pause_jobs(path, action == JobAction::Pause),
+        };
+        changed.map_err(|why| Rejection::WrongState { path: path.clone(), why })
+    }
+
+    /// Starts a run of a job. A job on every node runs on all of them or on none, apart from those on which an operator
+    /// has stopped it.
+    fn run_jobs(&mut self, path: &Path, time: Option<u64>) -> Result<Vec<Difference>, Rejection> {
+        let mut jobs = self.cluster.jobs_at(path);
+        jobs.retain(|job| job == path || !self.cluster.member(job).is_some_and(Member::is_held));
+        if jobs.is_empty() {
+            let why = format!("cannot run now, because no node that is up may run it: see `pando tree {path}`");
+            return Err(Rejection::WrongState { path: path.clone(), why });
         }
-        if self.cluster.timetable.of_job(path).is_none() {
-            return refusal(format!("has no cron schedule to pause or resume: `pando stop {path}` stops it"));
+        if let Some((job, why)) = jobs.iter().find_map(|job| Some((job, obstacle(&self.cluster, job)?))) {
+            let why = format!("cannot run now, because {why}: `pando explain {job}` says what it waits for");
+            return Err(Rejection::WrongState { path: job.clone(), why });
         }
-        let paused = action == JobAction::Pause;
-        if self.cluster.process(path).and_then(|process| process.job.as_ref()).is_some_and(|job| job.paused) == paused {
-            return Ok(Vec::new());
+        for job in &jobs {
+            self.begin_occasion(job, time, Duration::ZERO);
+            if time.is_some() {
+                self.job(job).start = JobStart::Requested;
+            }
         }
-        self.job(path).paused = paused;
-        let (facts, verb) =
-            if paused { (EventFacts::JobPaused, "paused") } else { (EventFacts::JobResumed, "resumed") };
-        self.report(path, None, facts);
-        Ok(vec![Difference { keys: vec![verb.into()], ..Difference::new(path.clone(), DifferenceKind::Changed) }])
+        self.report(path, None, EventFacts::JobRun);
+        Ok(jobs.into_iter().map(|job| Difference::new(job, DifferenceKind::Started)).collect())
     }
 
     /// Gives the run of a job the timeout of the newest spec, counted from the start of that run.
@@ -164,47 +160,10 @@ impl Transition<'_> {
             other => *other = None,
         }
     }
-
-    /// Replaces the cron schedules of a tree's jobs with those in its spec. A schedule keeps its next due time unless
-    /// its expression or time zone changes.
-    pub fn put_job_schedules(&mut self, root: &Path, tree: Option<&TreeSpec>) {
-        let mut old: BTreeMap<Path, (ScheduleId, Arc<Schedule>)> = self
-            .cluster
-            .timetable
-            .of_jobs(root)
-            .map(|(id, one)| (id.mailbox.clone(), (id.clone(), one.clone())))
-            .collect();
-        old.values().for_each(|(id, _)| self.cluster.records().timetable.remove(id));
-        for (path, spec) in tree.into_iter().flat_map(TreeSpec::cron_jobs) {
-            let known = old.remove(&path);
-            let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
-            let id = ScheduleId { mailbox: path, cron, zone, twin: 0, is_of_job: true };
-            let position = match known {
-                Some((same, known)) if same == id => known.position.clone(),
-                // For a new or edited schedule, only times after now may fire. If the old schedule has already handled
-                // a later time, because an earlier leader's clock was ahead, begin after that time instead. Otherwise
-                // it could fire twice.
-                other => {
-                    let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall());
-                    SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }
-                }
-            };
-            let schedule = Schedule { spec: spec.clone(), position, last: None, lacks_room: false };
-            self.cluster.records().timetable.insert(id, Arc::new(schedule));
-        }
-        // The jobs that remain in `old` have no schedule any more. Clear their `paused` flag, so that a schedule that
-        // is added later does not begin paused.
-        for path in old.keys() {
-            if self.cluster.process(path).is_some_and(|process| process.job.is_some()) {
-                let job = self.job(path);
-                (job.paused, job.last_times) = (false, [0; 2]);
-            }
-        }
-    }
 }
 
 /// Why a job cannot start a run now.
-fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
+pub(super) fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
     match &cluster.process(path)?.phase {
         _ if is_held_or_removed(cluster, path) => Some(JobObstacle::Stopped),
         _ if !goes_on(cluster, path) => Some(JobObstacle::SupervisorDown),

@@ -127,7 +127,7 @@ impl Transition<'_> {
     /// Stops and starts a member. It also clears the member's crashes from the budget and resets its backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
-        if self.cluster.is_cron_job(path) {
+        if self.cluster.is_cron_job(path) || self.cluster.is_cron_pool(path) {
             let why = format!(
                 "is a cron job, so it cannot be restarted: `pando job run {path}` runs it now, and `pando kill {path}` ends a run"
             );

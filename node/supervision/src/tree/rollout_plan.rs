@@ -155,6 +155,7 @@ impl RolloutPlanner<'_> {
             // A job gets no rolling update, because it has no old version that could keep serving during one. The
             // children that depend on the job wait for its new run instead.
             Work::Process(spec) if spec.job.is_some() => return,
+            Work::Pool(pool) if pool.process.job.is_some() => return,
             Work::Process(spec) => (vec![at.clone()], spec),
             Work::Pool(pool) if child.template().is_some() => {
                 (cluster.spawned_below(at).map(|id| at.child(id)).collect(), &pool.process)

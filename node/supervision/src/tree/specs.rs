@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::added::{self, Feature};
 use pando_protocol::ids::{ChildId, Path, TreeName};
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Difference, DifferenceKind};
@@ -88,6 +89,7 @@ impl Transition<'_> {
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             return Ok(differences);
         }
+        self.review_jobs_before(&spec);
         share(&mut spec, &self.cluster);
         let spec = Arc::new(spec);
         match origin {
@@ -135,6 +137,9 @@ impl Transition<'_> {
         self.put_job_schedules(&root, Some(&spec));
         self.start_root(&root);
         self.end_delays(&differences);
+        if matches!(origin, SpecOrigin::Revert(_)) {
+            self.excuse_jobs(&spec.name);
+        }
         self.note_apart(&root);
         Ok(differences)
     }
@@ -479,8 +484,13 @@ impl Transition<'_> {
 
     pub fn delete(&mut self, tree: &TreeName, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         let root = Path::root(tree);
-        let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
-        if member.removed {
+        let member = self.cluster.member(&root);
+        // A deleted tree may have left dead letters and state behind.
+        let has_remains = self.cluster.follows(RULES_8) && entries_within(&self.cluster.mail, &root).next().is_some();
+        if member.is_none() && !(has_remains && leftover == Leftover::Purge) {
+            return Err(Rejection::NoSuchTree(tree.clone()));
+        }
+        if member.is_none_or(|member| member.removed) {
             // The tree is already being deleted. Still tell its mailboxes what to do with their remaining messages
             // (`leftover`), because this request may ask to purge them although the first one did not.
             self.mail().put_mailboxes(&root, None, leftover);
@@ -623,9 +633,14 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
     }
 }
 
-/// Refuses a spec with mailboxes or pools if the cluster still follows a rules version that lacks them.
+/// Refuses a spec with mailboxes, pools or newer values if the cluster still follows a rules version that lacks them.
 fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     let current = cluster.head.rules;
+    if current < RULES_8
+        && let Some(Feature { since, name }) = added::of_values(spec)
+    {
+        return Err(Rejection::RulesTooOld { what: name.into(), needed: since, current, too_old: Vec::new() });
+    }
     if current < MAIL_RULES && uses_mail(&spec.root) {
         let what = format!("tree {} with its mailboxes and pools", spec.name);
         return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current, too_old: Vec::new() });

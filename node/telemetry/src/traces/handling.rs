@@ -82,7 +82,9 @@ impl Handling {
         for Settlement { hand, word } in settlements {
             let (outcome, error) = match word {
                 Word::Done { .. } | Word::DoneWith(_) => ("done", None),
-                Word::Failed { error } | Word::RetryAfter { error, .. } => ("failed", Some(error.clone())),
+                Word::Failed { error } | Word::RetryAfter { error, .. } | Word::Hung { error } => {
+                    ("failed", Some(error.clone()))
+                }
                 Word::Rejected { error } => ("rejected", Some(error.clone())),
                 Word::Returned => ("returned", None),
                 Word::Untouched => ("not_started", None),

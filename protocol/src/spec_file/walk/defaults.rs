@@ -2,18 +2,49 @@
 
 use std::sync::Arc;
 
-use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Work};
+use crate::types::codec::{self, FRAME_LIMIT};
+use crate::types::spec::{ChildSpec, Pool, ProcessSpec, TreeSpec, Work};
 
-/// Applies a supervisor's defaults to all processes below it that do not set these keys themselves.
-pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec) {
+/// The most bytes in an encoded spec. The rest of a frame is for the request around it.
+const SPEC_BYTES: usize = FRAME_LIMIT - 1_024;
+/// A spec below this size cannot exceed the memory that the codec allows for decoding it.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// Explains why a valid spec does not fit into a request, if it does not.
+pub(super) fn too_large(spec: &TreeSpec, inherited_bytes: usize) -> Option<String> {
+    let sent = codec::encode::<SPEC_BYTES>(spec).and_then(|bytes| match bytes.len() {
+        ..SMALL_BYTES => Ok(()),
+        _ => codec::decode::<TreeSpec, SPEC_BYTES>(&bytes).map(drop),
+    });
+    if inherited_bytes <= SPEC_BYTES && sent.is_ok() {
+        return None;
+    }
+    let advice = match inherited_bytes {
+        0 => "split it into several trees",
+        _ => {
+            "each process gets its own copy of the env and the other defaults of its supervisors, so move shared \
+              variables into an env_file, or split the tree"
+        }
+    };
+    Some(format!("the spec is too large for a request of {} MiB: {advice}", FRAME_LIMIT >> 20))
+}
+
+/// Applies a supervisor's defaults to all processes below it that do not set these keys themselves. `copied`
+/// counts the bytes. The copying ends once the spec is too large, so that a small file cannot use up the memory.
+pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec, copied: &mut usize) {
     let ProcessSpec { env, env_files, variable_files, cwd, run_as, .. } = defaults;
     if env.is_empty() && env_files.is_empty() && variable_files.is_empty() && cwd.is_none() && run_as.is_none() {
         return;
     }
     for child in children {
         match &mut child.work {
-            Work::Supervisor(below) => inherit(&mut below.children, defaults),
-            Work::Process(process) | Work::Pool(Pool { process, .. }) => complete(Arc::make_mut(process), defaults),
+            _ if *copied > SPEC_BYTES => return,
+            Work::Supervisor(below) => inherit(&mut below.children, defaults, copied),
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+                let before = size(process);
+                complete(Arc::make_mut(process), defaults);
+                *copied += size(process).saturating_sub(before);
+            }
         }
     }
 }
@@ -35,4 +66,10 @@ fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
     {
         (own.user, own.group) = (default.user.clone(), own.group.take().or_else(|| default.group.clone()));
     }
+}
+
+/// The encoded size of the keys that a process can inherit.
+fn size(process: &ProcessSpec) -> usize {
+    let ProcessSpec { env, env_files, variable_files, cwd, run_as, .. } = process;
+    codec::encoded_length(&(env, env_files, variable_files, cwd, run_as)).unwrap_or_default()
 }

@@ -14,6 +14,11 @@ impl SpecReader<'_> {
         let earlier = self.findings.len();
         let (ReadyKeys { exec, network, notify, within, interval, timeout, every, failures, headers }, fields) =
             self.subtable(element, "ready", keys::READY, EXPECTED)?;
+        // A worker is ready when it connects. The validation refuses this form for any other child.
+        if matches!(fields.entries(), [only] if only.key == "within") {
+            member.checks.ready.within = Some(within);
+            return Some(());
+        }
         let entry = self.only_check(element, fields, "ready", earlier)?;
         if let (Some(failures), None) = (fields.entry("failures"), fields.entry("every")) {
             let what =
@@ -37,7 +42,7 @@ impl SpecReader<'_> {
             _ => Ready::Network { check: Box::new(network?), within, interval },
         };
         let recheck = every.map(|every| Recheck::new(every, failures.unwrap_or(FAILURES)));
-        member.checks.ready = ReadyOptions { headers, timeout, recheck };
+        member.checks.ready = ReadyOptions { headers, timeout, recheck, within: None };
         Some(())
     }
 

@@ -23,7 +23,8 @@ impl SpecReader<'_> {
     /// Makes a child with `cron` or `job = true` a job. `is_readable` says whether its keys were read without a mistake.
     pub fn complete_job(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys, is_readable: bool) {
         let cron = fields.get("cron");
-        let keys = std::mem::take(&mut member.job);
+        let mut keys = std::mem::take(&mut member.job);
+        self.inherit_zone(fields, &mut keys.schedule);
         let is_job = cron.is_some() || keys.job == Some(true);
         // Finds keys such as `zone` or `retries`, to report them below if the child lacks the `cron` or `job` that they
         // need. It finds nothing if the child already has a mistake, which may be a misspelled `cron` or `job`.
@@ -53,9 +54,12 @@ impl SpecReader<'_> {
         if fields.get("restart").is_none() {
             member.restart = Restart::Temporary;
         }
+        if keys.retries > 0 {
+            member.backoff = self.job_backoff_by_edition(member.backoff, fields);
+        }
         let schedule = cron.map(|_| keys.schedule);
         let timeout = keys.timeout;
         let retries = keys.retries;
-        member.process.job = Some(Box::new(JobSpec { schedule, timeout, retries, scheduled_for: None }));
+        member.process.job = Some(Box::new(JobSpec { schedule, timeout, retries, ..JobSpec::default() }));
     }
 }

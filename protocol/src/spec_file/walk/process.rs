@@ -7,15 +7,16 @@ use super::super::keys;
 use super::super::values::SpecReader;
 use crate::types::input::misleading_path;
 use crate::types::signal::Signal;
-use crate::types::spec::mailbox::MAX_MAIL_BYTES;
+use crate::types::spec::mailbox::MAX_MAILBOX_BYTES;
 use crate::types::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown};
 use crate::types::spelling::is_one_typo_from;
 
 /// Spec keys that are always allowed as names of environment variables.
 ///
-/// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These four keys
+/// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These keys
 /// are exempt because they were added in later releases, and older specs may use them as variable names.
-const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
+const KEYS_THAT_MAY_BE_VARIABLES: [&str; 7] =
+    ["edition", "log_size", "reads_problems", "image", "mounts", "variables", "env_file"];
 
 impl SpecReader<'_> {
     /// A single path needs no array.
@@ -158,7 +159,16 @@ impl SpecReader<'_> {
 
     pub fn mailbox(&mut self, element: &Element) -> Option<MailboxSpec> {
         let expected = "a table such as { max_attempts = 3 }";
-        self.subtable(element, "mailbox", keys::MAILBOX, expected).map(|(mailbox, _)| mailbox)
+        let (mailbox, fields) = self.subtable(element, "mailbox", keys::MAILBOX, expected)?;
+        Some(self.mailbox_by_edition(mailbox, fields))
+    }
+
+    /// Reads `max_crashes`. The value `"unlimited"` leaves it unset.
+    pub fn crashes(&mut self, element: &Element) -> Option<u32> {
+        match self.attempts(element)? {
+            Attempts::Limited(most) => Some(most),
+            Attempts::Unlimited => None,
+        }
     }
 
     pub fn attempts(&mut self, element: &Element) -> Option<Attempts> {
@@ -185,8 +195,8 @@ impl SpecReader<'_> {
     pub fn mailbox_bytes(&mut self, element: &Element) -> Option<u64> {
         let text = self.text(element, "a text such as \"64MiB\"")?;
         let bytes = self.memory(element)?;
-        if !(1..=MAX_MAIL_BYTES).contains(&bytes) {
-            self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 512MiB"));
+        if !(1..=MAX_MAILBOX_BYTES).contains(&bytes) {
+            self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 1024GiB"));
             return None;
         }
         Some(bytes)

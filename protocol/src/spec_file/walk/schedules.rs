@@ -1,8 +1,8 @@
-//! The value of the key `mailbox.schedule`.
+//! The value of the key `mailbox.schedule`, and the `zone` that a supervisor gives to all schedules below it.
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
-use super::super::values::SpecReader;
+use super::super::values::{SpecReader, TableEntries};
 use crate::spec_file::cron::{BadCron, CronTimes};
 use crate::types::spec::{MAX_SCHEDULES, ScheduleSpec};
 
@@ -21,10 +21,27 @@ impl SpecReader<'_> {
         }
     }
 
+    /// Makes the `zone` of a supervisor the default for the children that are read next.
+    pub fn pass_zone_on(&mut self, fields: TableEntries<'_>) {
+        let Some(Element { value: ElementValue::Text(zone), span, .. }) = fields.get("zone") else { return };
+        match CronTimes::new("@daily", zone) {
+            Ok(_) => self.zone = Some(zone.as_str().into()),
+            Err(error) => self.refuse(span, error.to_string()),
+        }
+    }
+
+    /// Gives a schedule without a `zone` that of its supervisor.
+    pub fn inherit_zone(&self, fields: TableEntries<'_>, schedule: &mut ScheduleSpec) {
+        if let (None, Some(zone)) = (fields.get("zone"), &self.zone) {
+            schedule.zone = zone.clone();
+        }
+    }
+
     fn schedule(&mut self, element: &Element) -> Option<ScheduleSpec> {
         let expected = "a table such as { cron = \"0 3 * * *\", zone = \"Europe/Berlin\", payload = \"clean up\" }";
         let earlier = self.findings.len();
-        let (spec, fields) = self.subtable(element, "mailbox.schedule", keys::SCHEDULE, expected)?;
+        let (mut spec, fields) = self.subtable(element, "mailbox.schedule", keys::SCHEDULE, expected)?;
+        self.inherit_zone(fields, &mut spec);
         if self.findings.len() > earlier {
             return None;
         }

@@ -142,6 +142,7 @@ fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
         Work::Process(spec) => (process(spec, schedules), Restart::Permanent),
         Work::Pool(Pool { count, intensity: budget, process: spec }) => {
             let (size, usual_restart) = match spec.parameters() {
+                _ if spec.on_every_node && spec.job.is_some() => (("count", "every_node".into()), Restart::Temporary),
                 _ if spec.on_every_node => (("count", "every_node".into()), Restart::Permanent),
                 Some(_) => (("max_children", (*count).into()), Restart::Transient),
                 None => (("count", (*count).into()), Restart::Permanent),
@@ -332,7 +333,7 @@ fn network_check(NetworkCheck { host, port, path, port_name }: &NetworkCheck) ->
 
 fn ready(spec: &ProcessSpec) -> Option<Value> {
     let (check, interval) = match &spec.ready {
-        Ready::Started => return None,
+        Ready::Started => return spec.ready_within().map(|within| json!({ "within": time(within) })),
         Ready::Notify { .. } => (("notify", true.into()), None),
         Ready::Exec { command: probe, interval, .. } => (("exec", command(probe)), Some(*interval)),
         Ready::Network { check, interval, .. } => (network_check(check), Some(*interval)),
@@ -373,9 +374,11 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
             suspect_after,
             max_node_losses,
             hold_failed_keys,
+            max_crashes,
         } = *mailbox;
         vec![
             ("max_attempts", attempts(max_attempts)),
+            ("max_crashes", max_crashes.into()),
             ("retry_delay", time(retry_delay)),
             ("handling_timeout", time(handling_timeout)),
             ("prefetch", prefetch.into()),
@@ -387,7 +390,13 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
         ]
     };
     let schedules = ("schedule", some(schedules.iter().map(schedule).map(table).collect()));
-    table([changed(keys(mailbox), &keys(&MailboxSpec::default())), vec![schedules]].concat())
+    let mut defaults = keys(&MailboxSpec::default());
+    if mailbox.max_crashes.is_some() {
+        // The author probably uses edition 2, so a value that is a default only in edition 1 is written out.
+        let newer = keys(&MailboxSpec::of_edition_2());
+        defaults.retain(|default| newer.contains(default));
+    }
+    table([changed(keys(mailbox), &defaults), vec![schedules]].concat())
 }
 
 fn schedule(schedule: &ScheduleSpec) -> Keys {

@@ -5,13 +5,15 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS,
-    TOKENS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD, SCHEDULING,
+    SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
 };
-use crate::types::mail::{NewMessage, Settlement, Word};
+use crate::types::job::JobAction;
+use crate::types::mail::{MAX_MAIL_BYTES, NewMessage, Settlement, Word};
 use crate::types::message::{Call, Change, Query};
 use crate::types::rejection::Rejection;
 use crate::types::session::Observation;
+use crate::types::spec::{Pool, TreeSpec, Work};
 use crate::types::token::{TokenChange, TokenRole};
 
 /// The feature that a cluster must support to accept this kind of write request. It is `None` if all versions of Pando
@@ -22,6 +24,9 @@ pub fn of_change(change: &Change) -> Option<Feature> {
             if messages.iter().any(NewMessage::has_key_or_expiry) =>
         {
             return Some(KEYS);
+        }
+        Change::Apply(spec) | Change::ApplyLeaving(spec, _) if let Some(feature) = of_values(spec) => {
+            return Some(feature);
         }
         Change::Apply(_)
         | Change::Delete(_)
@@ -40,6 +45,9 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         }
         Change::Token(_) => return Some(TOKENS),
         Change::OnDemand(_) => (5, "a request about children on demand"),
+        Change::Job(_, JobAction::RunFor(_)) => (8, "running a job for a given time"),
+        Change::SetStates { .. } => (8, "setting the state of keys"),
+        Change::TreatWaiting { .. } => return Some(MESSAGE_FILTERS),
         Change::Job(..) => (7, "a request about a job"),
         Change::DeleteStates { .. } => return Some(KEYS),
         Change::Planned(_) => return Some(DEPLOYING),
@@ -63,6 +71,17 @@ pub fn of_change(change: &Change) -> Option<Feature> {
     Some(Feature { since, name })
 }
 
+/// The feature that a spec needs if it gives older keys values that older versions refuse.
+pub fn of_values(spec: &TreeSpec) -> Option<Feature> {
+    spec.children().into_iter().find_map(|(_, child)| {
+        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };
+        if process.on_every_node && process.cron().is_some() {
+            return Some(Feature { since: 8, name: "a cron job on every node" });
+        }
+        process.mailbox.as_ref().filter(|mailbox| mailbox.max_bytes > MAX_MAIL_BYTES).map(|_| LARGE_MAILBOXES)
+    })
+}
+
 /// The name and minimum version of the feature that this kind of report from a node needs. It is `None` if all versions
 /// of Pando support the report.
 pub fn of_observation(observation: &Observation) -> Option<Feature> {
@@ -75,6 +94,9 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         | Observation::Left
         | Observation::Kept { .. }
         | Observation::Stopping { .. } => return None,
+        Observation::Settled(results) if results.iter().any(|one| matches!(one.word, Word::Hung { .. })) => {
+            (8, "a report about a handler that hung")
+        }
         Observation::Settled(results) if results.iter().any(needs_keys) => return Some(KEYS),
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
         Observation::Checked { .. } => (5, "a report about a liveness check"),
@@ -99,6 +121,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
         Query::AvoidedNodes => return Some(SUSPECT_NODES),
+        Query::MatchingMessages { .. } => return Some(MESSAGE_FILTERS),
         Query::Problems(_) => (8, "listing problems"),
         Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),

@@ -199,6 +199,24 @@ fields! {
     475 LogUntil: Detail since 8, "the time of the last log line that is asked for";
     476 LogHidesTasks: Detail since 8, "whether the logs of tasks are left out";
     477 EventIsCrash: Detail since 8, "whether an event reports a crash";
+
+    // Crashes, ids and the capacity of mailboxes: 490 to 499.
+    490 MaxCrashesKey: Demand since 8, "edition 2 or the spec key mailbox.max_crashes";
+    491 MessageCrashes: Detail since 8, "the crashes of a message";
+    492 EndedKey: Detail since 8, "the key of a message that is done";
+    493 LettersKey: Demand since 8, "selecting dead letters by their key";
+    494 MailCapacity: Detail since 8, "the capacity of all mailboxes";
+    495 WorkerReadyWithin: Demand since 8, "the spec key ready.within without a check";
+
+    // Missed times and reverts of jobs: 500 to 519.
+    500 DroppedStart: Detail since 8, "the order not to start the run of a job";
+    501 JobStart: Detail since 8, "whether the run of a job may be dropped";
+    502 JobExcuse: Detail since 8, "whether a job may fail after a revert";
+    503 SucceededJobs: Detail since 8, "the jobs that have succeeded for a spec";
+    504 MissedAt: Detail since 8, "the time at which a waiting run is missed";
+    505 PausedSchedule: Detail since 8, "whether a job is paused on all nodes";
+    506 LaterMissedTimes: Detail since 8, "the further times that a schedule has missed";
+    507 FirstJobTime: Detail since 8, "the first time of a cron job";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -261,3 +279,7 @@ pub const SKIPPED_NUMBERS: Feature = Feature { since: 8, name: "skipping numbers
 
 /// The requests about what takes the space on the disk of a node.
 pub const DISK_USAGE: Feature = Feature { since: 8, name: "showing or freeing the space on a disk" };
+/// The requests that select waiting messages by their key or error, and that retry or purge those.
+pub const MESSAGE_FILTERS: Feature = Feature { since: 8, name: "filtering or retrying waiting messages" };
+/// The specs and the command that let mailboxes hold more than 512 MiB.
+pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of mailboxes above 512MiB" };

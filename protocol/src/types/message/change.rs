@@ -10,7 +10,7 @@ use crate::types::deploy::PlannedChange;
 use crate::types::ids::{ClientId, NodeName, Path, TreeName};
 use crate::types::job::JobAction;
 use crate::types::keyed::Sending;
-use crate::types::mail::{Leftover, Letters, NewMessage, Sent};
+use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Sent, Treatment};
 use crate::types::on_demand::OnDemandChange;
 use crate::types::schedule::SendTime;
 use crate::types::spec::TreeSpec;
@@ -158,6 +158,22 @@ pub enum Change {
     /// A planned change, such as moving children to other nodes one after another, or reverting a tree together with
     /// the sizes of its pools.
     Planned(PlannedChange),
+    /// Replaces the state of keys. The request is refused if a worker holds a message with one of the keys.
+    SetStates {
+        /// The mailbox of the keys.
+        of: Path,
+        /// At most 1,000 keys, each with its new state.
+        states: Vec<(String, Payload)>,
+    },
+    /// Retries or purges messages. Those that do not wait any more are left out.
+    TreatWaiting {
+        /// The mailbox of the messages.
+        of: Path,
+        /// The numbers of at most 1,000 messages.
+        numbers: Vec<u64>,
+        /// What happens to them.
+        treatment: Treatment,
+    },
 }
 
 /// What a change did.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::deploy::MoveGoal;
 use crate::types::ids::{NodeName, Path, TreeName};
-use crate::types::mail::Letters;
+use crate::types::mail::{Letters, MessageFilter};
 use crate::types::spec::TreeSpec;
 use crate::types::token::TokenHash;
 #[cfg(doc)]
@@ -164,4 +164,28 @@ pub enum Query {
     Kinds(Vec<Path>),
     /// The content that nodes must not evict: [`Found::NamedContent`].
     NamedContent,
+    /// Like [`Self::Messages`], but only the messages that match a filter.
+    MatchingMessages {
+        /// The mailbox.
+        of: Path,
+        /// The filter.
+        filter: MessageFilter,
+        /// Selects only messages with a higher number than this.
+        after: u64,
+        /// The most messages to return in one page.
+        limit: u32,
+        /// Whether to include headers, whole payloads and attempts.
+        whole: bool,
+    },
+}
+
+impl Query {
+    /// The query for a page of messages. Without a filter, it uses the variant that older nodes understand.
+    pub fn messages(of: Path, filter: MessageFilter, after: u64, limit: u32, whole: bool) -> Self {
+        if filter == MessageFilter::default() {
+            Self::Messages { of, after, limit, whole }
+        } else {
+            Self::MatchingMessages { of, filter, after, limit, whole }
+        }
+    }
 }

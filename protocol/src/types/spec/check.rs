@@ -13,7 +13,7 @@ use super::{
 };
 use crate::types::ids::{MAX_DEPTH, Path};
 use crate::types::spec::files::MAX_TREE_FILES;
-use crate::types::spec::mailbox::MAX_MAIL_BYTES;
+use crate::types::spec::mailbox::MAX_MAILBOX_BYTES;
 
 mod confinement;
 mod disconnect;
@@ -192,6 +192,7 @@ impl Check {
             suspect_after,
             max_node_losses,
             hold_failed_keys: _,
+            max_crashes,
         } = mailbox;
         match max_attempts {
             Attempts::Unlimited if retry_delay.is_zero() => {
@@ -211,11 +212,14 @@ impl Check {
         self.time(at, "mailbox.handling_timeout", *handling_timeout);
         self.count(at, "mailbox.prefetch", *prefetch, 1..=MAX_PREFETCH);
         self.count(at, "mailbox.max_messages", *max_messages, 1..=MAX_MESSAGES);
-        if !(1..=MAX_MAIL_BYTES).contains(max_bytes) {
-            self.refuse(at, "mailbox.max_bytes", format!("{max_bytes} B: expected 1B to 512MiB"));
+        if !(1..=MAX_MAILBOX_BYTES).contains(max_bytes) {
+            self.refuse(at, "mailbox.max_bytes", format!("{max_bytes} B: expected 1B to 1024GiB"));
         }
         self.count(at, "mailbox.suspect_after", *suspect_after, 1..=MAX_ATTEMPTS);
         self.count(at, "mailbox.max_node_losses", *max_node_losses, 1..=MAX_ATTEMPTS);
+        if let Some(most) = max_crashes {
+            self.count(at, "mailbox.max_crashes", *most, 1..=MAX_ATTEMPTS);
+        }
     }
 
     fn count(&mut self, at: &Path, key: &str, count: u32, range: std::ops::RangeInclusive<u32>) {

@@ -60,6 +60,9 @@ pub struct ReadyOptions {
     pub timeout: Option<Duration>,
     /// Set if the check goes on after the child is ready.
     pub recheck: Option<Recheck>,
+    /// The time in which a worker without a readiness check must connect. `None` means 10 s.
+    #[serde(default, with = "added::WorkerReadyWithin")]
+    pub within: Option<Duration>,
 }
 
 /// How the readiness check of a ready child is repeated.
@@ -172,10 +175,15 @@ impl ProcessSpec {
     /// The optional settings of the health checks, or their defaults if the spec sets none.
     pub fn checks(&self) -> &CheckOptions {
         static NONE: CheckOptions = CheckOptions {
-            ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None },
+            ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None, within: None },
             alive_headers: BTreeMap::new(),
         };
         self.check_options.as_deref().unwrap_or(&NONE)
+    }
+
+    /// The value of `ready.within`, if the spec has the key `ready`.
+    pub fn ready_within(&self) -> Option<Duration> {
+        self.ready.within().or(self.checks().ready.within)
     }
 
     /// The interval at which the process must send `WATCHDOG=1`, if its liveness check is a watchdog. The process gets

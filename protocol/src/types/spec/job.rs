@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ProcessSpec, ScheduleSpec, TreeSpec, Work};
+use super::{Pool, ProcessSpec, ScheduleSpec, TreeSpec, Work};
+use crate::types::codec::table as added;
 use crate::types::ids::Path;
 
 /// The most that `retries` can be.
@@ -26,6 +27,10 @@ pub struct JobSpec {
     /// The scheduled time to which a run belongs, in milliseconds since the Unix epoch. The cluster fills this in when
     /// it sends the run to its node. It has no meaning in a tree's spec.
     pub scheduled_for: Option<u64>,
+    /// Whether the node must give the run back unless its process has started, because its time was missed or the job
+    /// was paused. The cluster fills this in too.
+    #[serde(default, with = "added::DroppedStart")]
+    pub is_dropped: bool,
 }
 
 impl ProcessSpec {
@@ -39,8 +44,8 @@ impl TreeSpec {
     /// The cron jobs with their schedules, in tree order.
     pub fn cron_jobs(&self) -> impl Iterator<Item = (Path, &ScheduleSpec)> {
         self.children().into_iter().filter_map(|(path, child)| match &child.work {
-            Work::Process(process) => Some((path, process.cron()?)),
-            Work::Pool(_) | Work::Supervisor(_) => None,
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.cron()?)),
+            Work::Supervisor(_) => None,
         })
     }
 }

@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{Backoff, MAX_BACKOFF};
 use crate::types::codec::table as added;
 
-/// The most bytes that all mailboxes of a cluster hold together, dead letters included. See
+/// The bytes that all mailboxes of a cluster may hold together, unless its voters have memory for more. See
 /// `docs/mailboxes.md#capacity`.
 pub const MAX_MAIL_BYTES: u64 = 512 << 20;
+/// The most that `max_bytes` can be. No node may use more memory than this.
+pub const MAX_MAILBOX_BYTES: u64 = 1 << 40;
 /// The retry delay doubles with each attempt, up to this multiple of `retry_delay`.
 const RETRY_GROWTH: u32 = 64;
 
@@ -39,6 +41,10 @@ pub struct MailboxSpec {
     /// Whether a dead letter blocks the later messages with its key, until it is redriven or purged. Default false.
     #[serde(default, with = "added::HoldFailedKeys")]
     pub hold_failed_keys: bool,
+    /// The number of crashes and hangs after which a message becomes a dead letter. If this is set, they skip the
+    /// `retry_delay`. Default `None`.
+    #[serde(default, with = "added::MaxCrashesKey")]
+    pub max_crashes: Option<u32>,
 }
 
 /// How many attempts a message is given.
@@ -73,11 +79,29 @@ impl Default for MailboxSpec {
             suspect_after: 5,
             max_node_losses: 2,
             hold_failed_keys: false,
+            max_crashes: None,
         }
     }
 }
 
 impl MailboxSpec {
+    /// The defaults of a spec with `edition = 2`. The retries of a message last for about two hours, and no delay
+    /// exceeds 80 s.
+    pub fn of_edition_2() -> Self {
+        Self {
+            max_attempts: Attempts::Limited(100),
+            retry_delay: Duration::from_secs(1),
+            max_crashes: Some(3),
+            max_node_losses: 5,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a message with this many charged attempts, and this many crashes among them, gets no further attempt.
+    pub fn is_spent(&self, charged: u32, crashes: u32) -> bool {
+        self.max_attempts.are_spent(charged) || self.max_crashes.is_some_and(|most| crashes >= most)
+    }
+
     /// The delay after the `n`-th charged attempt (from 1), without jitter.
     pub fn retry_after(&self, n: u32) -> Duration {
         let cap = self.retry_delay.saturating_mul(RETRY_GROWTH).min(MAX_BACKOFF).max(self.retry_delay);

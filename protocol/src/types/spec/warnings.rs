@@ -52,7 +52,7 @@ impl TreeSpec {
     fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
         let policy = self.policies.update_of(&at)?;
-        let ready = spec.ready.within()?;
+        let ready = spec.ready_within()?;
         let what = format!(
             "allows {}, but an update gives a new process only {} to be ready and then healthy for {}: raise update.within",
             Written(ready),

@@ -313,7 +313,7 @@ fn is_unswept(mailbox: &Mailbox, number: u64) -> bool {
 pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let waits = |(_, message): &(u64, &Message)| !matches!(message.state, State::Held(_));
-        let spent = |message: &Message| mailbox.spec.max_attempts.are_spent(message.charged());
+        let spent = |message: &Message| mailbox.spec.is_spent(message.charged(), message.crashes());
         let is_swept = |(number, _): &(u64, &Message)| !is_unswept(mailbox, *number);
         let mut swept = mailbox.messages.iter().filter(waits).filter(is_swept);
         if let Some((number, message)) = swept.find(|(_, message)| spent(message)) {
@@ -496,7 +496,8 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
             new.dead.iter().filter(|(number, _)| known.is_none_or(|old| !old.dead.contains_key(*number)))
         {
             let old = known.unwrap_or(new);
-            let spent = |mailbox: &Mailbox| mailbox.spec.max_attempts.are_spent(letter.failure_record.charged);
+            let spent =
+                |mailbox: &Mailbox| mailbox.spec.is_spent(letter.failure_record.charged, letter.failure_record.crashes);
             let is_due = match letter.kind {
                 DeathKind::Attempts => spent(old) || spent(new),
                 DeathKind::NodeLosses => {

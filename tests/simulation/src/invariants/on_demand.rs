@@ -11,7 +11,7 @@ pub(super) fn children_on_demand_leave_nothing_behind(cluster: &Cluster) -> Resu
         let template =
             path.parent().and_then(|at| cluster.supervisor(&at)).filter(|above| above.max_children.is_some());
         let is_listed = template.zip(path.name().parse().ok()).is_some_and(|(above, id)| above.children.contains(&id));
-        if process.has_finished() || !is_listed {
+        if (process.has_finished() && process.spec.cron().is_none()) || !is_listed {
             return Err(format!("{path} has finished, or no template lists it"));
         }
     }

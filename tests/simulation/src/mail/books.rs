@@ -24,6 +24,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(600);
 struct Entry {
     life: u32,
     charged: u32,
+    crashes: u32,
     losses: u32,
     /// It was handed out to be alone on its node.
     tried: bool,
@@ -56,7 +57,7 @@ enum Place {
 impl Entry {
     fn begin_life(&mut self) {
         self.life += 1;
-        (self.charged, self.losses, self.returns) = (0, 0, 0);
+        (self.charged, self.crashes, self.losses, self.returns) = (0, 0, 0, 0);
         (self.suspicion, self.place, self.delay) = (Suspicion::None, Place::Waiting, None);
     }
 }

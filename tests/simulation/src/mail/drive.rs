@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::mail::{Leftover, Letters};
+use pando_protocol::mail::{Leftover, Letters, Treatment};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, MailboxSpec};
@@ -166,6 +166,7 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
     let attempts = 1 + dice.below(3) as u32;
     let mut wanted = Wanted { count, mailbox: mailbox(&mut dice), ..Wanted::default() };
     (wanted.mailbox.max_attempts, wanted.mailbox.max_messages) = (Attempts::Limited(attempts), 100_000);
+    wanted.mailbox.max_crashes = None;
     let mut sim = MailSim::new(&["n1", "n2"], wanted, health)?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
     while sim.mailbox().is_none_or(|mailbox| mailbox.well < u64::from(count)) {
@@ -245,6 +246,7 @@ fn mailbox(dice: &mut Dice) -> MailboxSpec {
         prefetch: 1 + dice.below(6) as u32,
         suspect_after: 2 + dice.below(3) as u32,
         max_node_losses: 1 + dice.below(3) as u32,
+        max_crashes: dice.once_in(2).then(|| 1 + dice.below(3) as u32),
         max_messages: if dice.once_in(8) { 20 } else { 100_000 },
         ..MailboxSpec::default()
     }
@@ -305,7 +307,7 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
         }
         91..93 => redrive(sim, dice)?,
         93 => {
-            let change = match dice.below(8) {
+            let change = match dice.below(12) {
                 0 => Change::PurgeWaiting(at()),
                 1..4 => Change::PurgeDead { from: at(), letters: some_letter(sim, dice) },
                 4..7 => {
@@ -314,6 +316,12 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
                         from: at(),
                         ids: dice.pick(&numbers).iter().map(|number| format!("#{number}")).collect(),
                     }
+                }
+                7..11 => {
+                    let all = sim.mailbox().into_iter().flat_map(|mailbox| mailbox.messages.keys());
+                    let numbers = all.filter(|_| dice.once_in(2)).take(10).collect();
+                    let treatment = if dice.once_in(4) { Treatment::Purge } else { Treatment::Retry };
+                    Change::TreatWaiting { of: at(), numbers, treatment }
                 }
                 _ => Change::Resume(at()),
             };

@@ -97,6 +97,7 @@ impl Coverage {
             Command::Penalize { .. }
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
+            | Command::NoteMailCapacity(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. }
             | Command::Identify(_)
@@ -168,5 +169,7 @@ fn is_of_mail(kind: EventKind) -> bool {
             | LettersRedriven
             | MailPurged
             | EventKind::ScheduleDisturbed
+            | EventKind::StateSet
+            | EventKind::MessagesRetried
     )
 }

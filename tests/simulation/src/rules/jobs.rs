@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 use pando_protocol::job::{JobAction, JobSpec};
 use pando_protocol::message::Change;
-use pando_protocol::spec::{Restart, ScheduleSpec, Strategy, SupervisorSpec, Work};
+use pando_protocol::spec::{Missed, Restart, ScheduleSpec, Strategy, SupervisorSpec, Work};
 use pando_supervision::state::schedules::{NextTime, SchedulePosition, ScheduleStep, StepReason};
 use pando_supervision::{Cluster, Command, RULES};
 
@@ -47,7 +47,7 @@ pub fn due_command(sim: &Sim) -> Option<Command> {
             NextTime::Unplanned | NextTime::Failed(_) => (from.handled, StepReason::Planned),
         };
         let to = SchedulePosition { handled, next: NextTime::At((handled / PERIOD + 1) * PERIOD), failed_at: 0 };
-        ScheduleStep { id: Clone::clone(id), from, to, reason }
+        ScheduleStep { id: Clone::clone(id), from, to, reason, later: None }
     };
     let steps: Vec<_> = timetable.by_due.iter().take_while(|(due, _)| *due <= sim.wall()).map(step).collect();
     (!steps.is_empty()).then_some(Command::SendDue { steps, is_memory_short: false })
@@ -119,7 +119,13 @@ fn turn_processes_into_jobs(supervisor: &mut SupervisorSpec, shift: usize, is_gr
             continue;
         }
         let mut job = JobSpec::default();
-        job.schedule = (kind != 1).then(|| ScheduleSpec { cron: "* * * * * *".into(), ..ScheduleSpec::default() });
+        let (missed, missed_after) = (if kind == 2 { Missed::Skip } else { Missed::Once }, Duration::from_secs(1));
+        job.schedule = (kind != 1).then(|| ScheduleSpec {
+            cron: "* * * * * *".into(),
+            missed,
+            missed_after,
+            ..ScheduleSpec::default()
+        });
         job.timeout = (position != 2).then_some(Duration::from_millis(700));
         job.retries = if child.id.as_str().ends_with('1') { 2 } else { 0 };
         child.significant &= job.schedule.is_none();

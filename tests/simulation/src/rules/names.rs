@@ -28,6 +28,8 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::CancelScheduled { .. } => "cancel_scheduled",
         Change::SendWith(_) => "send_with",
         Change::DeleteStates { .. } => "delete_states",
+        Change::SetStates { .. } => "set_states",
+        Change::TreatWaiting { .. } => "treat_waiting",
         Change::Token(_) => "token",
         Change::Pause(_) => "pause",
         Change::Restore(_) => "restore",

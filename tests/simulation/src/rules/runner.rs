@@ -298,6 +298,9 @@ impl Runner {
                 }
             }
         }
+        for wanted in desired.run.iter().filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped)) {
+            self.give_back(wanted.incarnation);
+        }
         match self.plan(desired).first() {
             None => Ok(()),
             Some(action) => Err(format!("a plan carried out leaves nothing to do: {action:?}")),

@@ -29,7 +29,7 @@ pub fn parts() -> Vec<Part> {
     parts.extend(messages);
     let letters = (20..).zip(DeathKind::ALL);
     parts.extend(letters.map(|(number, kind)| Part::DeadLetter(open.clone(), number, Arc::new(letter(kind)))));
-    parts.push(Part::EndedId(open.clone(), (Duration::from_secs(2), 30), "order-30".into()));
+    parts.push(Part::EndedId(open.clone(), (Duration::from_secs(2), 30), "order-30".into(), None));
     let replies = [Ok(Some("done".into())), Ok(None), Err("it was purged by an operator".to_owned())];
     let replies = (31..).zip(replies).map(|(number, reply)| {
         Part::Reply(open.clone(), (Duration::from_secs(3), number), Arc::new(StoredReply { to: node(), reply }))
@@ -63,6 +63,7 @@ fn mailbox() -> Mailbox {
     rate.count(Duration::from_secs(61));
     Mailbox {
         spec: specs::mailbox(),
+        ended_keys: Default::default(),
         paused: true,
         sweeps: [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead]
             .map(|chore| (chore, Sweep { after: 4, upto: 300, count: 2 }))
@@ -161,6 +162,7 @@ fn letter(kind: DeathKind) -> DeadLetter {
 fn trouble() -> FailureRecord {
     FailureRecord {
         life: 2,
+        crashes: 0,
         charged: 3,
         undecided: 1,
         node_losses: 1,

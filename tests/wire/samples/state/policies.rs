@@ -26,6 +26,7 @@ pub fn parts() -> Vec<Part> {
     vec![
         Part::KeptSpec(KeptSpec {
             number: 3,
+            succeeded_jobs: Default::default(),
             applied: Some(300),
             spec,
             previous: Some(2),

@@ -42,6 +42,8 @@ struct LetterParams {
     older_than: Option<String>,
     /// Only those with this text in one of their errors.
     text: Option<String>,
+    /// Only those with this key.
+    key: Option<String>,
 }
 
 /// Lists dead letters with their payloads and attempts.
@@ -195,9 +197,9 @@ async fn matching(
 }
 
 fn filter(request: &ApiRequest) -> ApiResult<Option<Letters>> {
-    let LetterParams { cause, worker, older_than, text } = request.params()?;
+    let LetterParams { cause, worker, older_than, text, key } = request.params()?;
     let worker = parsed(worker.as_deref(), input::path)?;
     let older_than = parsed(older_than.as_deref(), human::parse_duration)?;
-    let letters = Letters { ids: IdsParams::of(request).id, cause, worker, older_than, text };
+    let letters = Letters { ids: IdsParams::of(request).id, cause, worker, older_than, text, key };
     Ok((letters != Letters::default()).then_some(letters))
 }

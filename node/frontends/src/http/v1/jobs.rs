@@ -3,12 +3,15 @@
 use pando_protocol::ids::Path;
 use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::message::{Change, Query};
+use pando_protocol::timestamp;
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use super::children::{ChangedJson, changed};
 use super::pages::PageParams;
 use super::reading::{StaleParams, read};
-use super::request::ApiRequest;
+use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
 
 pub fn routes() -> ApiRoutes {
@@ -45,10 +48,23 @@ async fn job_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
     request.page(rows, |row| row.path.as_str(), &view)
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RunParams {
+    /// The past time for which a cron job makes up, such as `2026-12-24T03:00:00Z`.
+    #[serde(rename = "for")]
+    time: Option<String>,
+}
+
 /// Starts a run of a job now. It is refused while the last run has not ended.
-#[utoipa::path(post, path = "/v1/run-job/{*path}", tag = "jobs", responses((status = 200, body = ChangedJson)))]
+#[utoipa::path(
+    post, path = "/v1/run-job/{*path}", tag = "jobs",
+    params(RunParams),
+    responses((status = 200, body = ChangedJson))
+)]
 async fn run_job(request: ApiRequest) -> ApiResult {
-    changed(&request, Change::Job(request.path()?, JobAction::Run)).await
+    let time = parsed(request.params::<RunParams>()?.time.as_deref(), timestamp::of_run)?;
+    changed(&request, Change::Job(request.path()?, time.map_or(JobAction::Run, JobAction::RunFor))).await
 }
 
 /// Pauses the schedule of a cron job. A run that has begun goes on.

@@ -2,7 +2,7 @@
 
 use pando_node_api::mismatch;
 use pando_protocol::json::MessageJson;
-use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, UNKNOWN_MESSAGE};
+use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, MessageFilter, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_protocol::rejection::Rejection;
 use serde::{Deserialize, Serialize};
@@ -60,15 +60,27 @@ async fn resume_mailbox(request: ApiRequest) -> ApiResult {
     changed(&request, Change::Resume(request.path()?)).await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct FilterParams {
+    /// Only the messages with this key.
+    key: Option<String>,
+    /// Only those with this text in one of their errors.
+    text: Option<String>,
+}
+
 /// Lists the messages that wait or are in flight.
 #[utoipa::path(
     get, path = "/v1/messages/{*path}", tag = "mailboxes",
-    params(PageParams, StaleParams),
+    params(FilterParams, PageParams, StaleParams),
     responses((status = 200, body = Vec<MessageJson>))
 )]
 async fn list_messages(request: ApiRequest) -> ApiResult {
     let (of, page) = (request.path()?, request.params::<PageParams>()?);
-    let query = |after, limit, whole| Query::Messages { of: of.clone(), after, limit, whole };
+    let FilterParams { key, text } = request.params()?;
+    let mut filter = MessageFilter::default();
+    (filter.key, filter.text) = (key, text);
+    let query = |after, limit, whole| Query::messages(of.clone(), filter.clone(), after, limit, whole);
     let (rows, view) = read!(request, query(page.after_number()?, page.limit()?, true), Messages);
     let mut next = rows.last().map(|row| row.number);
     if let Some(last) = next {

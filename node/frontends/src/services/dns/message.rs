@@ -17,6 +17,7 @@ const LABEL_BYTES: usize = 63;
 const POINTER: u16 = 0xc000;
 
 pub const A: u16 = 1;
+pub const NS: u16 = 2;
 pub const SOA: u16 = 6;
 pub const AAAA: u16 = 28;
 pub const SRV: u16 = 33;
@@ -59,6 +60,8 @@ pub enum Record {
     },
     /// The SOA record of the zone.
     Authority,
+    /// The NS record of the zone, with the addresses of this server for the additional section.
+    NameServer(Vec<IpAddr>),
 }
 
 /// A query, as far as it could be read.
@@ -150,8 +153,11 @@ impl DnsQuery {
                 break;
             }
             answers += 1;
-            if let Record::Service { addresses, .. } = record {
-                targets.push((start + SRV_TARGET_OFFSET, addresses));
+            match record {
+                Record::Service { addresses, .. } => targets.push((start + SRV_TARGET_OFFSET, addresses)),
+                // The server has the name of the zone, which is that of the question.
+                Record::NameServer(addresses) => targets.push((HEADER_BYTES, addresses)),
+                Record::Address(_) | Record::Authority => {}
             }
         }
         let is_truncated = answers < records.len();
@@ -192,6 +198,7 @@ impl Record {
                 let labels = target.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
                 (SRV, numbers.chain(labels).chain([0]).collect())
             }
+            Self::NameServer(_) => (NS, ZONE.to_vec()),
             Self::Authority => {
                 // Only the last number matters, because no other server copies the zone.
                 let numbers = [1, 3_600, 600, 86_400, TTL].map(u32::to_be_bytes);

@@ -15,7 +15,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::message::{A, AAAA, ANY, ErrorCode, Record, SOA, SRV, TTL, is_name};
+use super::message::{A, AAAA, ANY, ErrorCode, NS, Record, SOA, SRV, TTL, is_name};
 
 /// An answer names at most this many instances, which are chosen at random.
 const MOST_INSTANCES: usize = 100;
@@ -27,6 +27,8 @@ const LEADER_LIMIT: Duration = Duration::from_secs(1);
 pub struct ClusterZone {
     api: Arc<Api>,
     advertise: String,
+    /// The address of `--dns`, unless that stands for all addresses.
+    listens_on: Option<IpAddr>,
     recent: Mutex<RecentInstances>,
 }
 
@@ -46,15 +48,15 @@ struct Endpoint {
 }
 
 impl ClusterZone {
-    pub fn new(api: Arc<Api>, advertise: String) -> Self {
-        Self { api, advertise, recent: Mutex::default() }
+    pub fn new(api: Arc<Api>, advertise: String, listens_on: Option<IpAddr>) -> Self {
+        Self { api, advertise, listens_on, recent: Mutex::default() }
     }
 
     /// The records of a type. A node that cannot know them fails, so that the resolver asks another node.
     pub async fn answer(&self, labels: &[String], kind: u16) -> Result<Vec<Record>, ErrorCode> {
         let is_asked = |one: u16| kind == one || kind == ANY;
-        if labels == ["pando"] && is_asked(SOA) {
-            return Ok(vec![Record::Authority]);
+        if labels == ["pando"] {
+            return Ok(self.apex(is_asked).await);
         }
         let endpoints = self.find(labels).await?;
         if ![A, AAAA, SRV].into_iter().any(is_asked) {
@@ -75,11 +77,22 @@ impl ClusterZone {
         if records.is_empty() && lacks_some { Err(ErrorCode::ServerFailure) } else { Ok(records) }
     }
 
+    /// The records of the name `pando`. It also names this server, because every name below it may belong to a tree.
+    async fn apex(&self, is_asked: impl Fn(u16) -> bool) -> Vec<Record> {
+        let addresses = match self.listens_on {
+            Some(address) => vec![address],
+            None => resolve(host_of(&self.advertise).into()).await.1,
+        };
+        let mut records = vec![(SOA, Record::Authority), (NS, Record::NameServer(addresses.clone()))];
+        records.extend(addresses.into_iter().map(|ip| (if ip.is_ipv4() { A } else { AAAA }, Record::Address(ip))));
+        records.into_iter().filter(|(kind, _)| is_asked(*kind)).map(|(_, record)| record).collect()
+    }
+
     async fn find(&self, labels: &[String]) -> Result<Vec<Endpoint>, ErrorCode> {
         let labels: Vec<&str> = labels.iter().rev().map(String::as_str).collect();
         let (labels, port) = match &labels[..] {
             // These names have no records, but an error would deny the names below them too.
-            ["pando"] | ["pando", .., "_tcp"] => return Ok(Vec::new()),
+            ["pando", .., "_tcp"] => return Ok(Vec::new()),
             ["pando", path @ ..] if path.iter().any(|label| label.contains('/')) => return Err(ErrorCode::NoSuchName),
             ["pando", path @ .., "_tcp", port] => (path, Some(port.strip_prefix('_').ok_or(ErrorCode::NoSuchName)?)),
             ["pando", path @ ..] => (path, None),

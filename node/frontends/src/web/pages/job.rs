@@ -24,9 +24,10 @@ pub fn actions(job: &JobRow, visit: &PageVisit) -> Vec<PageAction> {
         return is_held.then(|| PageAction::Start(path())).into_iter().collect();
     }
     let pause = job.cron.as_ref().map(|_| if job.paused { JobAction::Resume } else { JobAction::Pause });
-    let own = (!job.active).then_some(JobAction::Run).into_iter().chain(pause);
+    let pause = pause.map(|action| PageAction::Job(visit.survey.cluster.owner_of_schedule(&job.path), action));
+    let run = (!job.active).then(|| PageAction::Job(path(), JobAction::Run));
     let stop = (job.active || job.cron.is_some()).then(|| PageAction::Stop(path()));
-    own.map(|action| PageAction::Job(path(), action)).chain(stop).collect()
+    [run, pause, stop].into_iter().flatten().collect()
 }
 
 pub fn figures(job: &JobRow) -> Markup {

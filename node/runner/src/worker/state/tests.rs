@@ -3,12 +3,19 @@
 use pando_protocol::ids::Incarnation;
 use pando_protocol::keyed::{MAX_STATE, Marks, StateChange};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
+use pando_protocol::worker::READY_WITHIN;
 
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const LIMITS: WorkerLimits =
-    WorkerLimits { handling_timeout: LIMIT, prefetch: 16, makes_ready: true, is_in_pool: false };
+const LIMITS: WorkerLimits = WorkerLimits {
+    handling_timeout: LIMIT,
+    prefetch: 16,
+    ready_within: Some(READY_WITHIN),
+    suspect_after: 5,
+    counts_crashes: true,
+    is_in_pool: false,
+};
 
 /// The state of a worker, and the time.
 struct Scene {
@@ -83,6 +90,7 @@ impl Scene {
         lines
             .map(|line| match ToWorker::parse(line).unwrap() {
                 ToWorker::Message(message) => message.id,
+                ToWorker::Cancel { id } => format!("cancel {id}"),
                 ToWorker::Stop => "stop".into(),
                 ToWorker::Error { error } => format!("error: {error}"),
             })
@@ -377,7 +385,7 @@ fn a_worker_that_is_not_ready_in_time_is_killed_if_its_run_waits_for_that() {
     let mut scene = silent();
     assert_eq!(scene.state.deadline(), Some(scene.now + READY_WITHIN));
     assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
-    let mut otherwise = WorkerState::new(WorkerLimits { makes_ready: false, ..LIMITS });
+    let mut otherwise = WorkerState::new(WorkerLimits { ready_within: None, ..LIMITS });
     otherwise.begun(scene.now);
     assert_eq!(otherwise.deadline(), None);
     assert_eq!(WorkerState::new(LIMITS).deadline(), None, "not before its process begins");
@@ -634,4 +642,38 @@ fn a_worker_in_a_pool_gets_more_if_it_is_fast_or_waits_for_a_batch() {
     let mut batching = in_pool("");
     assert_eq!((batching.lines().len(), at_deadline(&mut batching)), (1, (None, 0)));
     assert_eq!(batching.lines().len(), 9);
+}
+
+#[test]
+fn if_a_worker_is_silent_after_a_start_all_its_started_messages_are_suspects() {
+    let mut scene = starting(&[1, 2, 3]);
+    scene.lines();
+    scene.of("started", 1);
+    scene.after(LIMIT * 3 / 4);
+    scene.of("started", 2);
+    assert_eq!(scene.after(LIMIT / 4), Some(KillReason::Hung { limit: LIMIT, deliveries: [1, 2].into() }));
+}
+
+#[test]
+fn a_worker_that_can_cancel_is_killed_only_if_it_does_not_end_the_hung_handler() {
+    let mut scene = ready(r#"{"type":"ready","starts":true,"cancels":true}"#, &[1, 2]);
+    scene.lines();
+    scene.of("started", 1);
+    scene.of("started", 2);
+    assert_eq!(scene.after(LIMIT), None);
+    assert_eq!(scene.lines(), ["cancel m1", "cancel m2"]);
+    let failed = scene.send(r#"{"type":"failed","id":"m1","error":"killed"}"#);
+    assert_eq!(failed.settlements[0].word, Word::Hung { error: "killed".into() });
+    assert_eq!(scene.after(LIMIT), Some(KillReason::Hung { limit: LIMIT, deliveries: [2].into() }));
+}
+
+#[test]
+fn a_worker_that_becomes_sick_loses_the_messages_that_it_has_not_received() {
+    let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":1}"#, &[1, 2, 3, 4, 5, 6, 7]);
+    let mut untouched = Vec::new();
+    while let Some(id) = scene.lines().pop() {
+        let results = scene.send(&format!(r#"{{"type":"failed","id":"{id}","error":"no"}}"#)).settlements;
+        untouched.extend(results.iter().filter(|one| one.word == Word::Untouched).map(|one| one.hand));
+    }
+    assert_eq!(untouched, [6, 7]);
 }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::ids::Path;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Process, ProcessPhase};
+use super::{Cluster, Process, ProcessPhase, Stage};
 use crate::state::dependency_waits::DependencyStage;
+use crate::state::schedules::Schedule;
 
 /// The progress and the results of a job. Times in `u64` are wall-clock milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,39 @@ pub struct JobState {
     pub skipped: u64,
     /// Whether the last scheduled time was skipped. If several are skipped in a row, only the first adds an event.
     pub is_skipping: bool,
+    /// Whether the first run of the `occasion` is still wanted.
+    #[serde(default, with = "added::JobStart")]
+    pub start: JobStart,
+    /// Whether the job may fail without blocking the children that depend on it.
+    #[serde(default, with = "added::JobExcuse")]
+    pub excuse: JobExcuse,
+    /// The first time at which the schedule was due, or 0.
+    #[serde(default, with = "added::FirstJobTime")]
+    pub first_time: u64,
+}
+
+/// Whether the run for a scheduled time is still wanted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobStart {
+    /// The run starts, unless its time is missed or the job is paused first.
+    #[default]
+    Usual,
+    /// An operator has asked for the run, so it is never dropped.
+    Requested,
+    /// The time was missed or the job was paused. If the node has not started the run, it never starts.
+    Dropped,
+}
+
+/// What the failure of a job means after a revert. See `tree/reverted_jobs.rs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobExcuse {
+    /// The children that depend on the job wait until it succeeds.
+    #[default]
+    None,
+    /// They wait only until a run has ended.
+    Granted,
+    /// A run has failed, and they wait no longer.
+    Used,
 }
 
 /// One reason to run a job: a time of its schedule, the start of its supervisor, or the request of an operator.
@@ -47,6 +82,18 @@ pub struct Occasion {
 }
 
 impl Process {
+    /// The scheduled time for which the job waits to start, unless an operator has asked for that run.
+    pub(crate) fn unstarted_time(&self) -> Option<u64> {
+        let has_started = matches!(&self.phase, ProcessPhase::Assigned(run) if run.stage != Stage::Assigned);
+        let is_requested = self.job.as_ref()?.start == JobStart::Requested;
+        self.occasion().filter(|occasion| occasion.failures == 0 && !has_started && !is_requested)?.time
+    }
+
+    /// Whether the job has a run that must not start any more.
+    pub(crate) fn has_dropped_run(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.start == JobStart::Dropped) && self.unstarted_time().is_some()
+    }
+
     /// Whether the process is a job whose run may have begun. Neither a new spec nor a drain interrupts such a run.
     pub fn runs_to_its_end(&self) -> bool {
         self.spec.job.is_some()
@@ -61,6 +108,38 @@ impl Process {
 }
 
 impl Cluster {
+    /// Whether the member has one cron job on every node. These jobs share its schedule.
+    pub fn is_cron_pool(&self, path: &Path) -> bool {
+        self.index.links.on_every_node.contains(path) && self.timetable.id_of_job(path).is_some()
+    }
+
+    /// The schedule of a cron job, or that of its pool.
+    pub fn job_schedule(&self, path: &Path) -> Option<&Schedule> {
+        self.timetable
+            .of_job(path)
+            .or_else(|| self.timetable.of_job(&path.parent().filter(|_| self.is_on_every_node(path))?))
+    }
+
+    /// The member whose schedule an operator pauses to pause this job.
+    pub fn owner_of_schedule(&self, job: &Path) -> Path {
+        job.parent().filter(|pool| self.is_cron_pool(pool)).unwrap_or_else(|| job.clone())
+    }
+
+    /// The job at `path`, or the jobs of all nodes if `path` has one on every node.
+    pub(crate) fn jobs_at(&self, path: &Path) -> Vec<Path> {
+        let mut jobs = match self.is_cron_pool(path) {
+            true => self.spawned_below(path).map(|id| path.child(id)).collect(),
+            false => vec![path.clone()],
+        };
+        jobs.retain(|job| self.is_job(job));
+        jobs
+    }
+
+    /// Whether the member is a job that has failed after a revert, and blocks nothing.
+    pub fn is_excused(&self, path: &Path) -> bool {
+        self.process(path).and_then(|process| process.job.as_ref()).is_some_and(|job| job.excuse == JobExcuse::Used)
+    }
+
     /// Whether the member at `path` is a job, with or without a schedule.
     pub fn is_job(&self, path: &Path) -> bool {
         self.process(path).is_some_and(|process| process.spec.job.is_some())
@@ -74,7 +153,8 @@ impl Cluster {
 
     /// Whether the member is a cron job, and will still be one after it gets the newest spec at the end of its run.
     pub(crate) fn stays_cron_job(&self, path: &Path) -> bool {
-        self.is_cron_job(path) && self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some())
+        (self.is_cron_job(path) || self.is_cron_pool(path))
+            && self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some())
     }
 
     /// Whether the member at `path` is a job with a schedule.

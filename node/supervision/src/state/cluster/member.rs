@@ -287,6 +287,8 @@ pub enum StopReason {
     Timeout,
     /// An operator has asked to move the child, which has a reservation on another node. Since version 7 of the rules.
     Rebalance,
+    /// The run of a cron job had not started when its time was dropped. Since version 8 of the rules.
+    Skipped,
 }
 
 /// Why a member is down.
@@ -592,6 +594,7 @@ impl StopReason {
             Self::Move => "stopped to move with all that it stays together with",
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
             Self::Timeout => "stopped by its timeout",
+            Self::Skipped => "stopped because its time is skipped",
             Self::Rebalance => "stopped to move to another node",
         }
     }

@@ -38,7 +38,19 @@ impl Check {
     }
 
     fn check_options(&mut self, at: &Path, spec: &ProcessSpec) {
-        let CheckOptions { ready: ReadyOptions { headers, timeout, recheck }, alive_headers } = spec.checks();
+        let CheckOptions { ready: ReadyOptions { headers, timeout, recheck, within }, alive_headers } = spec.checks();
+        if let Some(within) = within {
+            if spec.mailbox.is_none() || spec.ready != Ready::Started {
+                self.refuse(
+                    at,
+                    "ready",
+                    "ready has no check: add exec, http, tcp or notify; only a worker with a mailbox needs none",
+                );
+            } else if within.is_zero() {
+                self.refuse(at, "ready.within", "zero: no worker could connect; give it time, such as \"60s\"");
+            }
+            self.time(at, "ready.within", *within);
+        }
         let is_http = matches!(&spec.ready, Ready::Network { check, .. } if check.path.is_some());
         self.headers(at, "ready.headers", headers, is_http);
         let alive = spec.alive.as_ref().map(|alive| &alive.check);

@@ -3,7 +3,9 @@
 use super::Check;
 use crate::types::ids::Path;
 use crate::types::spec::job::MAX_RETRIES;
-use crate::types::spec::{ChildSpec, ExitAction, MAX_SCHEDULES, OnDisconnect, Pool, ProcessSpec, Ready, Restart, Work};
+use crate::types::spec::{
+    ChildSpec, ExitAction, Intensity, MAX_SCHEDULES, OnDisconnect, Pool, ProcessSpec, Ready, Restart, Work,
+};
 
 impl Check {
     pub(super) fn job(&mut self, at: &Path, child: &ChildSpec) {
@@ -51,9 +53,8 @@ fn conflicts(child: &ChildSpec, spec: &ProcessSpec) -> impl Iterator<Item = (&'s
     let is_pool = matches!(child.work, Work::Pool(_)) && !is_template;
     [
         (is_pool, "count", "count, because a job is a single process: remove count, or add several jobs"),
-        (
-            is_template,
-            "max_children",
+        (spec.on_every_node && spec.cron().is_none(), "count", "count = \"every_node\", because only a cron job can run on every node: add cron, or remove count"),
+(is_template && !spec.on_every_node, "max_children",
             "max_children: spawned children already run to their end, so keep only one of the two keys",
         ),
         (
@@ -62,7 +63,7 @@ fn conflicts(child: &ChildSpec, spec: &ProcessSpec) -> impl Iterator<Item = (&'s
             "this restart type, because a job is never restarted: remove restart, and set retries to repeat a failed run",
         ),
         (
-            spec.intensity.is_some(),
+            spec.intensity.is_some() || child.template().is_some_and(|pool| spec.on_every_node && pool.intensity != Intensity::default()),
             "intensity",
             "intensity, because a job spends no restart budget: set retries to repeat a failed run",
         ),

@@ -8,11 +8,16 @@ use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Restart, TreeSpec, Work};
 impl Check {
     pub(super) fn template(&mut self, at: &Path, child: &ChildSpec, Pool { count, intensity, process }: &Pool) {
         self.members += 1;
+        let size_key = if process.on_every_node { "count" } else { "max_children" };
         self.count(at, "max_children", *count, 1..=MAX_SPAWNED);
         self.spawned = self.spawned.saturating_add(*count);
         if self.spawned > MAX_SPAWNED {
-            let what = format!("the templates of a tree may have {MAX_SPAWNED} children together: use several trees");
-            self.refuse(at, "max_children", what);
+            let mut what =
+                format!("the templates of a tree may have {MAX_SPAWNED} children together: use several trees");
+            if process.on_every_node {
+                what += &format!("; a child on every node counts as {count}");
+            }
+            self.refuse(at, size_key, what);
         }
         if process.on_every_node {
             self.every_node(at, child, process);
@@ -37,13 +42,13 @@ impl Check {
         if let Some(what) = process.parameters().and_then(mistake_in) {
             self.refuse(at, "parameters", what);
         }
-        self.depth_of_workers(at, "max_children");
+        self.depth_of_workers(at, size_key);
         self.intensity(at, *intensity);
         self.process(at, process);
     }
 
     fn every_node(&mut self, at: &Path, child: &ChildSpec, process: &ProcessSpec) {
-        if child.restart != Restart::Permanent {
+        if child.restart != Restart::Permanent && process.job.is_none() {
             self.refuse(at, "restart", "a child on every node is always restarted: remove this key");
         }
         if let Some(above) = self.colocated_by.clone().or(self.grouped_by.clone()) {

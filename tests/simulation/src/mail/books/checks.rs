@@ -46,7 +46,7 @@ impl Books {
                     "exactly the accused need a sign of life first: {number} is {entry:?}, in {hand:?}"
                 ));
             }
-            if self.is_sick(&hand.worker) && self.spec.max_attempts.are_spent(entry.charged + 1) {
+            if self.is_sick(&hand.worker) && self.spec.is_spent(entry.charged + 1, entry.crashes + 1) {
                 if let Some(last) = self.last_attempt.replace(now).filter(|last| now < *last + Duration::from_secs(60))
                 {
                     return Err(format!("sick workers get last attempts at {last:?} and at {now:?}"));
@@ -128,7 +128,7 @@ impl Books {
         let is_in_round = matches!(entry.suspicion, Suspicion::Among(_)) && !is_sick && !entry.tried;
         let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| !standing.streak.is_empty());
         if was_accused && in_doubt && !is_in_round {
-            let is_last = self.spec.max_attempts.are_spent(entry.charged + 1);
+            let is_last = self.spec.is_spent(entry.charged + 1, entry.crashes + 1);
             if has_fresh || (is_last && !well.is_empty()) {
                 return Err(format!(
                     "{} is in doubt and retries {number}; new ones: {has_fresh}, well: {well:?}",

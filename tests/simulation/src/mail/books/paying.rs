@@ -41,12 +41,12 @@ impl Books {
                 self.end(number, Place::Done, now);
                 self.begin_afresh(&held.worker, "well again");
             }
-            Word::Failed { .. } | Word::RetryAfter { .. } => {
+            Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
                 if !is_asked {
                     self.note_setback(&held.worker, number);
                 }
-                self.charge(number, now);
+                self.charge(number, matches!(word, Word::Hung { .. }), now);
                 self.reach("failed");
             }
             Word::Rejected { .. } => {
@@ -75,11 +75,13 @@ impl Books {
     }
 
     /// Nothing forgives a failure, or a crash on one message.
-    fn charge(&mut self, number: u64, now: Duration) {
+    fn charge(&mut self, number: u64, is_crash: bool, now: Duration) {
         let entry = self.entry(number);
         (entry.charged, entry.accused) = (entry.charged + 1, true);
+        entry.crashes += u32::from(is_crash);
         let charged = entry.charged;
-        self.put_back(number, Some(charged), now);
+        let is_delayed = !is_crash || self.spec.max_crashes.is_none();
+        self.put_back(number, is_delayed.then_some(charged), now);
     }
 
     fn note_setback(&mut self, worker: &Path, number: u64) {
@@ -181,7 +183,7 @@ impl Books {
             }
             if suspects.len() == 1 {
                 (entry.suspicion, entry.has_crashed) = (Suspicion::Culprit, true);
-                self.charge(*number, now);
+                self.charge(*number, true, now);
                 self.reach("crashed alone");
             } else {
                 entry.suspicion = Suspicion::Among(suspects.len().div_ceil(2) as u32);
@@ -302,7 +304,8 @@ impl Books {
     }
 
     pub(super) fn is_spent(&self, number: u64) -> bool {
-        self.spec.max_attempts.are_spent(self.entries[&number].charged)
+        let Entry { charged, crashes, .. } = self.entries[&number];
+        self.spec.max_attempts.are_spent(charged) || self.spec.max_crashes.is_some_and(|most| crashes >= most)
     }
 
     /// A message that was held waits again, or is dead. `after`: the retry delay after so many attempts begins.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage};
+use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage, Treatment};
 use pando_protocol::message::{Change, Changed, MailChanged};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, TreeSpec, Work};
@@ -70,6 +70,7 @@ impl Books {
             | Command::Penalize { .. }
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
+            | Command::NoteMailCapacity(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
         }
@@ -123,6 +124,17 @@ impl Books {
                 purged.retain(|number| ids.contains(&format!("#{number}")));
                 purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
             }
+            Change::TreatWaiting { numbers, treatment: Treatment::Purge, .. } => {
+                let mut purged = self.all(|entry| entry.place == Place::Waiting);
+                purged.retain(|number| numbers.contains(number));
+                purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+            }
+            Change::TreatWaiting { numbers, .. } => {
+                for (_, entry) in self.entries.iter_mut().filter(|(number, _)| numbers.contains(number)) {
+                    entry.delay.take_if(|_| entry.losses < self.spec.max_node_losses.max(2));
+                }
+                self.last_attempt = None;
+            }
             Change::Restart(_) => self.last_attempt = None,
             Change::PurgeWaiting(_) => _ = self.begun.insert(Chore::PurgeWaiting, self.named),
             _ => {}
@@ -166,6 +178,7 @@ impl Books {
             let entry = Entry {
                 life: 1,
                 charged: 0,
+                crashes: 0,
                 losses: 0,
                 tried: false,
                 has_crashed: false,
@@ -220,7 +233,7 @@ impl Books {
         if was_closed && step.before.mailbox(&at).is_some_and(|mailbox| !mailbox.sweeps.is_empty()) {
             self.reach("opened while it was closed");
         }
-        let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_node_losses);
+        let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_crashes, spec.max_node_losses);
         if was_closed || limits(&self.spec) != limits(&mailbox) {
             self.begun.insert(Chore::Review, self.named);
         }

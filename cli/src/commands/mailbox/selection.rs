@@ -1,0 +1,110 @@
+//! Selects messages by their key or error, for `pando mailbox ls`, `retry` and `purge`.
+
+use anyhow::anyhow;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{MessageFilter, MessageState, Treatment};
+use pando_protocol::message::{Change, Freshness};
+
+use crate::connection::{Connection, unconfirmed};
+use crate::exit::Failure;
+use crate::{human, output};
+
+/// The most messages in one change.
+const BATCH: usize = 1_000;
+
+/// Selects the messages that match all given filters.
+#[derive(Debug, Args)]
+pub struct FilterFlags {
+    /// Only the messages with this key
+    #[arg(long, requires = "path", value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// Only the messages with this text in an error, or in a worker's last output
+    #[arg(long, alias = "text", value_name = "TEXT", requires = "path", value_parser = NonEmptyStringValueParser::new())]
+    error: Option<String>,
+}
+
+impl FilterFlags {
+    /// Whether one of the flags is given.
+    pub fn is_given(&self) -> bool {
+        self.key.is_some() || self.error.is_some()
+    }
+
+    /// The filter for the cluster.
+    pub fn filter(self) -> MessageFilter {
+        let mut filter = MessageFilter::default();
+        (filter.key, filter.text) = (self.key, self.error);
+        filter
+    }
+}
+
+/// Lets the messages with these ids, or else those that match, skip the rest of their delay.
+pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags: FilterFlags) -> Result<(), Failure> {
+    let mut numbers = Vec::new();
+    if ids.is_empty() {
+        let mut filter = flags.filter();
+        filter.awaits_retry = true;
+        numbers = matching(connection, path, &filter).await?.0;
+    }
+    for id in ids {
+        numbers.push(connection.message(path.clone(), id, Freshness::Linearizable).await?.value.number);
+    }
+    output::emit(&match treat(connection, path, &numbers, Treatment::Retry).await? {
+        0 => format!("no such message of {path} waits for a retry: nothing was changed\n"),
+        count => format!("{} of {path} can be retried at once\n", human::count(count, "message")),
+    })
+}
+
+/// Deletes the waiting messages that match.
+pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_sure: bool) -> Result<(), Failure> {
+    let (mut numbers, in_flight) = matching(connection, path, &flags.filter()).await?;
+    let matches = numbers.len() as u64;
+    if !is_sure {
+        let what = human::count(matches - in_flight, "waiting message");
+        return Err(Failure::usage(anyhow!(
+            "this deletes {what} of {path} for good: confirm with --yes; nothing was changed"
+        )));
+    }
+    // The newest go first. Otherwise the next message of a key would be delivered between two batches.
+    numbers.reverse();
+    let purged = treat(connection, path, &numbers, Treatment::Purge).await?;
+    let rest = match matches - purged {
+        0 => String::new(),
+        left => format!("; {left} more matched, but workers had taken them"),
+    };
+    output::emit(&format!("{} of {path} purged{rest}\n", human::count(purged, "waiting message")))
+}
+
+/// The numbers of the messages that match, and how many of them are in flight.
+async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) -> Result<(Vec<u64>, u64), Failure> {
+    // Senders may be faster than this command, so it reads no further page once it has as many messages as there are now.
+    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.value;
+    let most: u64 = mailboxes.iter().map(|row| row.waiting + row.in_flight).sum();
+    let (mut numbers, mut in_flight) = (Vec::new(), 0);
+    loop {
+        let after = numbers.last().copied().unwrap_or(0);
+        let page = connection.messages(path.clone(), filter, after, u32::MAX, false, Freshness::Linearizable).await?;
+        if !page.view.confirmed {
+            return Err(Failure::unreached(anyhow!(unconfirmed(&page.view))));
+        }
+        numbers.extend(page.value.iter().map(|row| row.number));
+        in_flight += page.value.iter().filter(|row| row.state == MessageState::InFlight).count() as u64;
+        if page.value.is_empty() || numbers.len() as u64 >= most {
+            return Ok((numbers, in_flight));
+        }
+    }
+}
+
+async fn treat(connection: &Connection, path: &Path, numbers: &[u64], treatment: Treatment) -> Result<u64, Failure> {
+    let change = |numbers: &[u64]| Change::TreatWaiting { of: path.clone(), numbers: numbers.into(), treatment };
+    if numbers.is_empty() {
+        // This changes nothing, but shows whether the caller may do it at all.
+        return connection.move_messages(change(numbers)).await;
+    }
+    let mut count = 0;
+    for batch in numbers.chunks(BATCH) {
+        count += connection.move_messages(change(batch)).await?;
+    }
+    Ok(count)
+}

@@ -1,0 +1,38 @@
+//! The settings of a worker that its node enforces.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::spec::{MailboxSpec, ProcessSpec, Ready};
+use pando_protocol::worker::READY_WITHIN;
+
+/// The limits from a run's spec. The spec may change while the run goes on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkerLimits {
+    /// A started message counts as hung after this long without progress.
+    pub handling_timeout: Duration,
+    /// The most messages that the worker may hold, even if it asks for more.
+    pub prefetch: u32,
+    /// The time for the worker's `ready` line. It is `None` if another check makes the run ready.
+    pub ready_within: Option<Duration>,
+    /// Whether other workers may share the mailbox.
+    pub is_in_pool: bool,
+    /// The worker is sick after it has failed this many different messages in a row.
+    pub suspect_after: u32,
+    /// Whether the mailbox has `max_crashes`. Only then must the cluster tell a hang from a failure.
+    pub counts_crashes: bool,
+}
+
+impl WorkerLimits {
+    /// The limits of the worker at `path`.
+    pub fn of(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> Self {
+        Self {
+            handling_timeout: mailbox.handling_timeout,
+            prefetch: mailbox.prefetch,
+            ready_within: (spec.ready == Ready::Started).then(|| spec.ready_within().unwrap_or(READY_WITHIN)),
+            is_in_pool: path.index().is_some(),
+            suspect_after: mailbox.suspect_after,
+            counts_crashes: mailbox.max_crashes.is_some(),
+        }
+    }
+}

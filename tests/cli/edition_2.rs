@@ -1,0 +1,162 @@
+//! Real workers and jobs with the defaults of edition 2.
+
+use std::fs;
+
+use pando_tests::cluster::{Cluster, SOON, repository};
+use pando_tests::wait::wait_until_blocking;
+use serde_json::Value;
+
+use super::health_checks::shows;
+use super::{apply_with_mailboxes, one_node, pando, spec_file};
+
+/// Starts a child `/t/w`, whose last argument is a file with this program.
+async fn start(command: &str, program: &str, keys: &str) -> Cluster {
+    let cluster = one_node().await;
+    let (folder, library) = (cluster.folder(), repository().join("protocol/python"));
+    let child = format!("id = 'w'\ncommand = [{command}, 'program']\ncwd = {folder:?}\nenv.PYTHONPATH = {library:?}");
+    spec_file(&cluster, "program", program);
+    spec_file(&cluster, "t.toml", &format!("edition = 2\nname = 't'\n[[children]]\n{child}\n{keys}"));
+    apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+    cluster
+}
+
+async fn python(handler: &str, keys: &str) -> Cluster {
+    let program = format!("import os, subprocess, pando\ndef handle(message):{handler}\npando.serve(handle)");
+    start("'python3'", &program, keys).await
+}
+
+fn rows(cluster: &Cluster, command: &str) -> Vec<Value> {
+    pando(cluster, &format!("{command} --output json")).with_code(0).json().as_array().unwrap().clone()
+}
+
+fn until_count(cluster: &Cluster, field: &str, count: u64) -> Value {
+    wait_until_blocking(field, SOON * 4, || rows(cluster, "mailbox ls").remove(0), |row| row[field] == count)
+}
+
+fn read(cluster: &Cluster, file: &str) -> String {
+    fs::read_to_string(cluster.folder().join(file)).unwrap_or_default()
+}
+
+#[tokio::test]
+async fn the_hint_comes_only_if_the_edition_would_change_the_spec() {
+    let cluster = start("'sh'", "", "job = true").await;
+    for (top, keys, hints) in [
+        ("", "", 0),
+        ("", "mailbox = {}", 1),
+        ("", "job = true\nretries = 1", 1),
+        ("edition = 1", "mailbox = {}", 0),
+        ("edition = 2", "mailbox = {}", 0),
+    ] {
+        spec_file(
+            &cluster,
+            "u.toml",
+            &format!("{top}\nname = 'u'\n[[children]]\nid = 'a'\ncommand = ['sleep', '99']\n{keys}"),
+        );
+        for command in ["check u.toml", "apply u.toml --dry-run"] {
+            let ran = pando(&cluster, command).with_code(0);
+            assert_eq!(
+                (ran.stderr.matches("edition = 2").count(), ran.stdout.contains("edition")),
+                (hints, false),
+                "{ran:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn ten_poison_messages_among_ten_thousand_cost_thirty_crashes() {
+    let handler = "
+    if message.json % 1000 == 500:
+        print(file=open('crashes', 'a'), flush=True)
+        os._exit(1)";
+    let cluster = python(handler, "count = 3\nmailbox = {}\nbackoff = { base = '10ms', cap = '10ms' }").await;
+    spec_file(&cluster, "lines", &Vec::from_iter((0..10_000).map(|number| number.to_string())).join("\n"));
+    pando(&cluster, "send t/w --lines lines").with_code(0);
+    until_count(&cluster, "done", 9_990);
+    until_count(&cluster, "dead", 10);
+    assert_eq!(read(&cluster, "crashes").len(), 30);
+}
+
+#[tokio::test]
+async fn failing_messages_are_found_by_key_and_error_and_can_be_retried_or_purged() {
+    let handler = "
+    if not os.path.exists('up'):
+        raise (pando.Reject if message.text == 'bad' else OSError)('no ' + message.text)";
+    let cluster = python(handler, "mailbox.retry_delay = '1h'").await;
+    for message in ["bad --key a", "bad --key b", "disk --key a", "behind --key a", "disk --key b"] {
+        pando(&cluster, &format!("send t/w {message}")).with_code(0);
+    }
+    let ask = || pando(&cluster, "ask t/w database --key c --id c1 --timeout 1s");
+    wait_until_blocking("the error", SOON, ask, |ran| ran.stderr.contains("OSError: no database"));
+    let disk = || rows(&cluster, "mailbox ls t/w --error disk").len();
+    wait_until_blocking("two failures", SOON, disk, |count| *count == 2);
+    shows(&cluster, "mailbox ls t/w --key b", "OSError: no disk").await;
+    assert!(pando(&cluster, "dead-letters purge t/w --key a --error bad --yes").with_code(0).stdout.starts_with("1 "));
+    assert!(pando(&cluster, "mailbox purge t/w --key a").with_code(2).stderr.contains("2 waiting messages"));
+    pando(&cluster, "mailbox purge t/w --key a --yes").with_code(0);
+    spec_file(&cluster, "up", "");
+    pando(&cluster, "mailbox retry t/w --error disk").with_code(0);
+    assert_eq!(until_count(&cluster, "done", 1)["waiting"], 1);
+    pando(&cluster, "mailbox retry t/w").with_code(0);
+    assert_eq!(until_count(&cluster, "done", 2)["dead"], 1);
+}
+
+#[tokio::test]
+async fn a_restart_lets_the_subprocess_of_a_handler_finish() {
+    let handler = "
+    message.state['out'] = subprocess.getoutput('echo > began; until test -e go; do sleep 0.1; done; sleep 1; echo whole')";
+    let cluster = python(handler, "mailbox = {}\nshutdown = '60s'").await;
+    pando(&cluster, "send t/w x --key a").with_code(0);
+    wait_until_blocking("the subprocess", SOON, || read(&cluster, "began"), |text| !text.is_empty());
+    pando(&cluster, "restart t/w").with_code(0);
+    spec_file(&cluster, "go", "");
+    until_count(&cluster, "done", 1);
+    assert_eq!(pando(&cluster, "state show t/w a").json()["out"], "whole");
+}
+
+#[tokio::test]
+async fn an_ask_in_a_handler_ends_before_the_handler_is_killed() {
+    let handler = "
+    try:
+        message.text and pando.ask_blocking('/t/w', '', key=message.text)
+    except Exception as error:
+        return type(error).__name__";
+    let cluster = python(handler, "mailbox = { handling_timeout = '8s', max_attempts = 1 }").await;
+    assert!(pando(&cluster, "ask t/w a --key a").with_code(0).stdout.contains("Refused"));
+    assert!(pando(&cluster, "ask t/w b --key a").with_code(0).stdout.contains("Timeout"));
+}
+
+#[tokio::test]
+async fn pando_work_kills_only_the_command_that_hangs() {
+    let script = r#"read -r word; echo >> "$word"
+        if [ "$word" = hangs ]; then timeout 999 sh -c 'echo $$ > pid; exec sleep 999'; fi
+        until test -e go; do touch "$PANDO_PROGRESS"; sleep 0.1; done"#;
+    let cluster =
+        start("'pando', 'work', '--concurrency', '4', '--', 'sh'", script, "mailbox.handling_timeout = '3s'").await;
+    for word in ["works", "hangs"] {
+        pando(&cluster, &format!("send t/w {word}")).with_code(0);
+    }
+    until_count(&cluster, "dead", 1);
+    spec_file(&cluster, "go", "");
+    until_count(&cluster, "done", 1);
+    assert_eq!(["works", "hangs"].map(|word| read(&cluster, word).len()), [1, 3]);
+    assert_eq!(read(&cluster, &format!("/proc/{}/cmdline", read(&cluster, "pid").trim())), "");
+}
+
+#[tokio::test]
+async fn ready_within_alone_is_the_time_in_which_a_worker_must_connect() {
+    let cluster = start("'sh'", "exec sleep 99", "mailbox = {}\nready = { within = '700ms' }").await;
+    shows(&cluster, "history t/w", "700").await;
+    spec_file(&cluster, "t.toml", &read(&cluster, "t.toml").replace("mailbox = {}", ""));
+    assert!(pando(&cluster, "check t.toml").with_code(2).stderr.contains("ready has no check"));
+}
+
+#[tokio::test]
+async fn a_job_on_every_node_makes_up_for_a_time() {
+    let cluster =
+        start("'sh'", "echo $PANDO_SCHEDULED_FOR > $PANDO_NODE.time", "cron = '0 0 29 2 *'\ncount = 'every_node'")
+            .await;
+    shows(&cluster, "job ls", "/t/w/n1").await;
+    pando(&cluster, "job run t/w --for 2024-02-29T01:00+01:00 --wait").with_code(0);
+    assert_eq!(read(&cluster, "n1.time"), "2024-02-29T00:00:00Z\n");
+}

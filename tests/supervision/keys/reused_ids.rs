@@ -1,0 +1,55 @@
+//! An id that comes again with another key is no repeat.
+
+use super::*;
+
+fn with_key(id: &str, key: Option<&str>) -> NewMessage {
+    let plain = NewMessage { id: Some(id.into()), ..NewMessage::of("x") };
+    key.map_or(plain.clone(), |key| plain.with_key(key))
+}
+
+fn sending(to: &str, messages: &[NewMessage]) -> Word {
+    let mut effects = Effects::default();
+    effects.state = StateChange::Replace("debited".into());
+    effects.follow_ups = messages.iter().map(|message| FollowUp::new(path(to), message.clone())).collect();
+    Word::DoneWith(Box::new(effects))
+}
+
+#[test]
+fn a_send_is_refused_whatever_became_of_the_first_message() {
+    let mut actors = Actors::new("mailbox = {}");
+    actors.send(&["a-done", "a-dead", "a-running", "a-waiting"]);
+    actors.say("a-done", done());
+    actors.say("a-dead", rejected());
+    for id in ["a-done", "a-dead", "a-running", "a-waiting", "a-new"] {
+        for key in [Some("b"), None] {
+            let mut messages = vec![with_key(id, key)];
+            messages.extend((id == "a-new").then(|| message(id)));
+            let refusal = actors.attempt(Change::send(path(WORKER), messages, None)).unwrap_err();
+            assert!(refusal.to_string().contains("another key"), "{refusal}");
+        }
+        actors.send(&[id]);
+    }
+    assert_eq!(actors.mailbox(WORKER).counters.enqueued, 5);
+}
+
+#[test]
+fn a_result_with_such_a_follow_up_has_no_effect() {
+    for (to, follow_ups, is_rejected) in [
+        (WORKER, vec![with_key("a1", Some("b"))], true),
+        (WORKER, vec![message("a1")], true),
+        (WORKER, vec![with_key("c1", Some("b"))], true),
+        ("/t/out", vec![message("a1"), with_key("a1", Some("b"))], true),
+        ("/t/out", vec![with_key("a1", Some("b"))], false),
+        (WORKER, vec![message("c1")], false),
+    ] {
+        let mut actors = Actors::new("mailbox = {}");
+        actors.send(&["a1", "c1"]);
+        actors.say("a1", sending(to, &follow_ups));
+        let mailbox = actors.mailbox(WORKER);
+        assert_eq!(
+            (mailbox.dead.len() == 1, mailbox.keys.states.is_empty()),
+            (is_rejected, is_rejected),
+            "{follow_ups:?}"
+        );
+    }
+}
