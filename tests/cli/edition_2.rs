@@ -20,9 +20,12 @@ async fn start(command: &str, program: &str, keys: &str) -> Cluster {
     cluster
 }
 
+fn program(handler: &str) -> String {
+    format!("import os, subprocess, pando\ndef handle(message):{handler}\npando.serve(handle)")
+}
+
 async fn python(handler: &str, keys: &str) -> Cluster {
-    let program = format!("import os, subprocess, pando\ndef handle(message):{handler}\npando.serve(handle)");
-    start("'python3'", &program, keys).await
+    start("'python3'", &program(handler), keys).await
 }
 
 fn rows(cluster: &Cluster, command: &str) -> Vec<Value> {
@@ -88,11 +91,13 @@ async fn failing_messages_are_found_by_key_and_error_and_can_be_retried_or_purge
     }
     let ask = || pando(&cluster, "ask t/w database --key c --id c1 --timeout 1s");
     wait_until_blocking("the error", SOON, ask, |ran| ran.stderr.contains("OSError: no database"));
+    let behind = || pando(&cluster, "ask t/w x --key a --id a3 --timeout 1s");
+    wait_until_blocking("the error ahead", SOON, behind, |ran| ran.stderr.contains("OSError: no disk"));
     let disk = || rows(&cluster, "mailbox ls t/w --error disk").len();
     wait_until_blocking("two failures", SOON, disk, |count| *count == 2);
     shows(&cluster, "mailbox ls t/w --key b", "OSError: no disk").await;
     assert!(pando(&cluster, "dead-letters purge t/w --key a --error bad --yes").with_code(0).stdout.starts_with("1 "));
-    assert!(pando(&cluster, "mailbox purge t/w --key a").with_code(2).stderr.contains("2 waiting messages"));
+    assert!(pando(&cluster, "mailbox purge t/w --key a").with_code(2).stderr.contains("3 waiting messages"));
     pando(&cluster, "mailbox purge t/w --key a --yes").with_code(0);
     spec_file(&cluster, "up", "");
     pando(&cluster, "mailbox retry t/w --error disk").with_code(0);
@@ -105,13 +110,15 @@ async fn failing_messages_are_found_by_key_and_error_and_can_be_retried_or_purge
 async fn a_restart_lets_the_subprocess_of_a_handler_finish() {
     let handler = "
     message.state['out'] = subprocess.getoutput('echo > began; until test -e go; do sleep 0.1; done; sleep 1; echo whole')";
-    let cluster = python(handler, "mailbox = {}\nshutdown = '60s'").await;
-    pando(&cluster, "send t/w x --key a").with_code(0);
-    wait_until_blocking("the subprocess", SOON, || read(&cluster, "began"), |text| !text.is_empty());
-    pando(&cluster, "restart t/w").with_code(0);
-    spec_file(&cluster, "go", "");
-    until_count(&cluster, "done", 1);
-    assert_eq!(pando(&cluster, "state show t/w a").json()["out"], "whole");
+    for command in ["'python3'", "'sh', '-c', 'python3 $0; true'"] {
+        let cluster = start(command, &program(handler), "mailbox = {}\nshutdown = '60s'").await;
+        pando(&cluster, "send t/w x --key a").with_code(0);
+        wait_until_blocking("the subprocess", SOON, || read(&cluster, "began"), |text| !text.is_empty());
+        pando(&cluster, "restart t/w").with_code(0);
+        spec_file(&cluster, "go", "");
+        until_count(&cluster, "done", 1);
+        assert_eq!(pando(&cluster, "state show t/w a").json()["out"], "whole");
+    }
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use pando_protocol::added::LARGE_MAILBOXES;
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::codec;
 use pando_protocol::deploy::PlannedChange;
-use pando_protocol::ids::{ClientId, NodeName};
+use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::mail::{MAX_MAIL_BYTES, NewMessage};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::on_demand::OnDemandChange;
@@ -52,7 +52,11 @@ impl<'a> Admission<'a> {
         let replaces_state =
             matches!(&write.change, Change::Restore(step) if !matches!(step.action, RestoreAction::Tree(..)));
         let fits = match write.change.operation() {
-            Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
+            Operation::Send { to, messages, .. } => {
+                fits_messages(self.cluster, added, capacity)
+                    || (holds + added <= capacity.planned + capacity.planned / 8 + ALWAYS_ADMITTED_BYTES
+                        && may_clear_state(self.cluster, to, messages, added))
+            }
             // A restore of a whole backup replaces the state of an empty cluster. So compare the backup's size with
             // `planned`, the capacity that follows from the voter's memory limit alone. The voter's current memory
             // usage does not matter.
@@ -106,6 +110,14 @@ pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Co
     let beside_mail = weight(cluster) - cluster.head.mail_bytes;
     let capacity = capacities.smallest(cluster).1.now.saturating_sub(beside_mail).max(MAX_MAIL_BYTES);
     (capacity.abs_diff(cluster.mail_capacity()) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
+}
+
+/// Whether all messages are for keys with state, in a mailbox that holds little else. Their handlers can free memory.
+fn may_clear_state(cluster: &Cluster, to: &Path, messages: &[NewMessage], added: u64) -> bool {
+    cluster.mailbox(to).is_some_and(|mailbox| {
+        mailbox.bytes - mailbox.keys.state_bytes + added <= ALWAYS_ADMITTED_BYTES
+            && messages.iter().all(|message| message.key().is_some_and(|key| mailbox.keys.states.contains_key(key)))
+    })
 }
 
 fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {

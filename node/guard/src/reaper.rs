@@ -141,8 +141,8 @@ struct Reaper<'a> {
     /// Whether the run handles messages. Its subprocesses get the stop signal only when the main process has ended, so
     /// that a running handler can finish.
     is_worker: bool,
-    /// Whether the main process of a worker has received the stop signal.
-    is_main_stopped: bool,
+    /// The processes of a worker that have received the stop signal without their group.
+    stopped_alone: HashSet<Pid>,
 }
 
 impl<'a> Reaper<'a> {
@@ -174,7 +174,7 @@ impl<'a> Reaper<'a> {
             killed: false,
             is_attached: setup.output.len() > 2,
             is_worker: setup.order.run.probe == 0 && setup.order.confinement.worker_socket.is_some(),
-            is_main_stopped: false,
+            stopped_alone: HashSet::new(),
         })
     }
 
@@ -363,19 +363,30 @@ impl<'a> Reaper<'a> {
     /// During a stop, sends the stop signal to each process group that has not received it yet.
     fn send_stop_signal(&mut self) {
         let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
-        if self.is_worker && self.status.is_none() {
-            if !std::mem::replace(&mut self.is_main_stopped, true) {
-                self.send_signal(signal);
-                let _ = sys::signal_group(self.main, libc::SIGCONT);
-            }
-            return;
+        let tops = self.tops_of_worker();
+        for pid in tops.iter().filter(|pid| self.stopped_alone.insert(**pid)) {
+            let _ = sys::signal_process(*pid, i32::from(signal.0));
+            let _ = sys::signal_group(self.main, libc::SIGCONT);
         }
-        for group in self.groups() {
+        for group in self.groups().into_iter().filter(|group| tops.is_empty() || *group != self.main) {
             if self.stopped_groups.insert(group) {
                 let _ = sys::signal_group(group, i32::from(signal.0));
                 // A suspended process must continue before it can act on the stop signal.
                 let _ = sys::signal_group(group, libc::SIGCONT);
             }
+        }
+    }
+
+    /// The processes that may be handling messages. If the main process has died of a signal, it may have been only a
+    /// start script, so its orphans take its place.
+    fn tops_of_worker(&self) -> Vec<Pid> {
+        let is_in_group = |pid: &Pid| rustix::process::getpgid(Some(*pid)) == Ok(self.main);
+        match self.status {
+            None if self.is_worker => vec![self.main],
+            Some(status) if self.is_worker && status.signaled() => {
+                tree::children().pids.into_iter().filter(is_in_group).collect()
+            }
+            _ => Vec::new(),
         }
     }
 

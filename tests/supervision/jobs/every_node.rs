@@ -39,6 +39,9 @@ fn each_node_runs_it_at_each_time_whatever_became_of_the_last_run() {
 fn a_pause_also_holds_for_a_node_that_joins() {
     let mut world = with(&on_all(""));
     ask(&mut world, JobAction::Pause).unwrap();
+    world.apply(&cron(""));
+    assert!(job(&world).paused);
+    world.apply(&on_all(""));
     world.join("n3", 10, &[]);
     next_time(&mut world);
     assert!(busy_nodes(&world).is_empty() && restore(&world.sim.cluster).unwrap() == world.sim.cluster);

@@ -19,7 +19,7 @@ use pando_protocol::worker::{
 use tokio::time::Instant;
 
 use super::limits::WorkerLimits;
-use super::window::{DeliveryWindow, Load};
+use super::window::{BATCH_AFTER, DeliveryWindow, Load};
 use crate::messages::{KillReason, Remains};
 
 /// Lines are written together up to this many bytes.
@@ -265,7 +265,12 @@ impl WorkerState {
         }
         let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + QUEUED_TIMEOUT);
         let growth = self.window.as_ref().and_then(DeliveryWindow::deadline);
-        [self.verdict_at(), back, self.stalls_at(), growth].into_iter().flatten().min()
+        [self.verdict_at(), back, self.stalls_at(), growth, self.batches_at()].into_iter().flatten().min()
+    }
+
+    /// When a failing worker that starts nothing is taken to collect a batch. It then gets its whole prefetch again.
+    fn batches_at(&self) -> Option<Instant> {
+        self.idle_since.filter(|_| self.failed.len() > 1).map(|since| since + BATCH_AFTER)
     }
 
     /// When the first timeout expires that would get the worker killed.
@@ -287,6 +292,9 @@ impl WorkerState {
     pub fn check_timeouts(&mut self, now: Instant, outputs: &mut Outputs) {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
+        }
+        if self.batches_at().is_some_and(|at| at <= now) {
+            self.failed.clear();
         }
         self.update_window(now);
         self.restore_prefetch(outputs);

@@ -18,7 +18,7 @@ const FAST: Duration = Duration::from_millis(5);
 const SPEED_KNOWN_FOR: Duration = Duration::from_millis(100);
 /// If a worker holds messages and starts none for this long, it probably waits for a full batch. It then gets its whole
 /// prefetch.
-const BATCH_AFTER: Duration = Duration::from_millis(250);
+pub(super) const BATCH_AFTER: Duration = Duration::from_millis(250);
 /// After messages have waited this long for a busy worker, the node first tests whether the worker can handle two at
 /// once.
 const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(1);

@@ -164,11 +164,18 @@ impl Mail<'_> {
 const ERROR_LINE: usize = 200;
 
 impl Attempt {
-    /// The first line of the error. If that only announces a Python traceback, this is the last line instead.
+    /// The first line of the error. For a Python traceback or a command's output, it is the last line that is not
+    /// indented.
     pub(crate) fn error_line(&self) -> &str {
-        let mut lines = self.why.lines().map(str::trim).filter(|line| !line.is_empty());
-        let first = lines.next().unwrap_or_default();
-        let line = lines.next_back().filter(|_| first.ends_with("(most recent call last):")).unwrap_or(first);
+        let mut lines = self.why.trim().lines();
+        let first = lines.next().unwrap_or_default().trim_end();
+        let is_output = first.ends_with("(most recent call last):")
+            || first.starts_with("exit code ")
+            || first.starts_with("signal ");
+        let is_remark = |line: &str| {
+            line.is_empty() || [" ", "\t", "note: ", "Node.js v"].iter().any(|start| line.starts_with(start))
+        };
+        let line = lines.rfind(|line| is_output && !is_remark(line)).unwrap_or(first);
         &line[..line.floor_char_boundary(ERROR_LINE)]
     }
 }

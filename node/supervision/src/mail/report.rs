@@ -377,6 +377,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
         let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
         let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
+        let last = last.or_else(|| error_ahead(mailbox, message));
         return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX).max(message.charged()), last });
     }
     // Take the newest reply. A message has several if it became a dead letter, and was then redriven and handled.
@@ -442,4 +443,12 @@ impl Payer {
             Self::Nobody => "nobody",
         }
     }
+}
+
+/// Describes the failing message that holds up this message's key.
+fn error_ahead(mailbox: &Mailbox, message: &Message) -> Option<String> {
+    let number = mailbox.keys.lines.get(message.content.key()?)?.first;
+    let first = mailbox.messages.get(number)?;
+    let error = first.failure_record.as_ref()?.last_failure()?.error_line();
+    Some(format!("the message {} of its key comes first, and has failed: {error}", first.content.shown_id(number)))
 }

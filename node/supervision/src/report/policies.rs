@@ -144,8 +144,10 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
         settled.stuck = update_story(cluster, path);
     } else if settled.updating {
         // An update that waits for a failed job cannot finish.
-        let mut awaited = rows.iter().filter_map(|row| cluster.dependency_waits.waiting().get(&row.path));
-        settled.stuck = awaited.find_map(|(_, at)| failed_for_good(cluster, at).filter(|_| cluster.is_job(at)));
+        let waits = rows.iter().filter_map(|row| cluster.dependency_waits.waiting().get(&row.path));
+        let awaited = BTreeSet::from_iter(waits.map(|(_, at)| at));
+        let members = awaited.into_iter().flat_map(|at| entries_within(&cluster.members, at));
+        settled.stuck = members.filter(|(at, _)| cluster.is_job(at)).find_map(|(at, _)| failed_for_good(cluster, at));
     } else {
         let below = rows.iter().filter(|row| row.state == State::Failed).map(|row| row.path.clone());
         settled.stuck = below.chain(upwards(path)).find_map(|at| failed_for_good(cluster, &at));

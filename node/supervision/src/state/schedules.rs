@@ -73,7 +73,7 @@ pub struct Schedule {
     /// When a run that this schedule has asked for is missed, unless it has started by then.
     #[serde(default, with = "added::MissedAt")]
     pub missed_at: Option<u64>,
-    /// Whether an operator has paused a job on every node. The job of a node that joins then begins paused.
+    /// Whether an operator has paused the job. A new member for it, as on a node that joins, then begins paused.
     #[serde(default, with = "added::PausedSchedule")]
     pub is_paused: bool,
 }

@@ -116,7 +116,7 @@ impl Transition<'_> {
         if (schedule.is_paused || is_paused(&self.cluster, path)) == paused {
             return Ok(Vec::new());
         }
-        if let Some(id) = self.cluster.timetable.id_of_job(path).filter(|_| self.cluster.is_cron_pool(path)).cloned() {
+        if let Some(id) = self.cluster.timetable.id_of_job(path).filter(|_| self.cluster.follows(RULES_8)).cloned() {
             self.cluster.records().timetable.edit(&id, |schedule| schedule.is_paused = paused);
         }
         for job in self.cluster.jobs_at(path) {

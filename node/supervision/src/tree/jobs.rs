@@ -36,6 +36,9 @@ impl Transition<'_> {
     /// scheduled time.
     pub fn start_process(&mut self, path: &Path, after: Duration) {
         if self.cluster.is_cron_job(path) {
+            if self.cluster.job_schedule(path).is_some_and(|schedule| schedule.is_paused) {
+                self.job(path).paused = true;
+            }
             self.drop_occasion(path);
             self.set_down(path, DownReason::Finished);
         } else if self.cluster.is_job(path) {

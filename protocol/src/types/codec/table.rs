@@ -214,7 +214,7 @@ fields! {
     502 JobExcuse: Detail since 8, "whether a job may fail after a revert";
     503 SucceededJobs: Detail since 8, "the jobs that have succeeded for a spec";
     504 MissedAt: Detail since 8, "the time at which a waiting run is missed";
-    505 PausedSchedule: Detail since 8, "whether a job is paused on all nodes";
+    505 PausedSchedule: Detail since 8, "whether the schedule of a job is paused";
     506 LaterMissedTimes: Detail since 8, "the further times that a schedule has missed";
     507 FirstJobTime: Detail since 8, "the first time of a cron job";
 }

@@ -22,9 +22,9 @@ const UNFINISHED_SUFFIX: &str = ".tmp";
 /// A snapshot that is being written is synced after every this many bytes. Some file systems make a sync of the Raft
 /// log wait for all earlier writes, even those to other files. A large unsynced snapshot would thus stall the log.
 const SYNC_EVERY: usize = 1 << 20;
-/// The most bytes of a received snapshot. That is far more than the limits of a cluster's state allow, but it keeps a
-/// faulty sender from filling the disk.
-const RECEIVE_LIMIT: u64 = 16 << 30;
+/// The most bytes of a received snapshot. The state can grow with the memory of the voters, so this only ends a
+/// transfer that would never end.
+const RECEIVE_LIMIT: u64 = 1 << 40;
 
 /// A handle to the store that holds the current snapshot. Clones share the store.
 #[derive(Debug, Clone)]

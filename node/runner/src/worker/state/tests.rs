@@ -677,3 +677,15 @@ fn a_worker_that_becomes_sick_loses_the_messages_that_it_has_not_received() {
     }
     assert_eq!(untouched, [6, 7]);
 }
+
+#[test]
+fn a_failing_worker_that_collects_batches_still_gets_a_whole_one() {
+    let mut scene = starting(&[1, 2]);
+    for id in scene.lines() {
+        scene.send(&format!(r#"{{"type":"failed","id":"{id}","error":"no"}}"#));
+    }
+    scene.hand(&[3, 4, 5]);
+    assert_eq!(scene.lines(), ["m3"]);
+    scene.after(BATCH_AFTER);
+    assert_eq!(scene.lines(), ["m4", "m5"]);
+}
