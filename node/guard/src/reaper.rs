@@ -383,7 +383,7 @@ impl<'a> Reaper<'a> {
         let is_in_group = |pid: &Pid| rustix::process::getpgid(Some(*pid)) == Ok(self.main);
         match self.status {
             None if self.is_worker => vec![self.main],
-            Some(status) if self.is_worker && status.signaled() => {
+            Some((status, _)) if self.is_worker && status.signaled() => {
                 tree::children().pids.into_iter().filter(is_in_group).collect()
             }
             _ => Vec::new(),

@@ -40,6 +40,7 @@ pub fn reply_is_late(limit: Duration, attempts: &str) -> String {
 /// Describes the attempts at a message that have ended.
 pub fn attempts(count: u32, last: Option<&str>) -> String {
     match last {
+        Some(last) if count == 0 => last.into(),
         Some(last) => format!("{} ended; the last one: {last}", human::count(count.into(), "attempt")),
         None => "no attempt has ended yet".into(),
     }
