@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "See what happens",
         &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard", "alert"],
     ),
-    ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine"]),
+    ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine", "rehome"]),
     ("Run work on request", &["run", "job", "spawn", "despawn"]),
     ("Work with messages", &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"]),
     ("Manage the cluster", &["setup", "node", "rebalance", "cluster", "certs", "token"]),

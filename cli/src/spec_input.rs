@@ -91,7 +91,9 @@ pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
         Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process)),
         Work::Supervisor(_) => None,
     });
-    let processes = Vec::from_iter(processes.filter(|(_, one)| one.place.spread.is_some() || one.on_every_node));
+    let processes = Vec::from_iter(
+        processes.filter(|(_, one)| one.place.spread.is_some() || one.place.node.is_some() || one.on_every_node),
+    );
     // This is only advice, so the command goes on without an answer.
     let nodes = if processes.is_empty() { None } else { connection.nodes(Freshness::Stale).await.ok() };
     let Some(nodes) = nodes else { return };
@@ -102,6 +104,13 @@ pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
             stderr::eprint_message(format_args!(
                 "pando: warning: {path}: no node has the label {key:?}, so place.spread does nothing: start the nodes \
                  with --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
+            ));
+        }
+        if let Some(name) =
+            process.place.node.as_ref().filter(|name| nodes.value.iter().all(|node| node.name != **name))
+        {
+            stderr::eprint_message(format_args!(
+                "pando: warning: {path} cannot run, because there is no node {name}: see `pando node ls`"
             ));
         }
         let matches = |node: &NodeRow| process.place.require.iter().all(|one| node.labels.contains(&one.to_string()));

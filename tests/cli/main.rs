@@ -20,6 +20,7 @@ mod exit_codes;
 mod failed_messages;
 mod from_child;
 mod health_checks;
+mod homes;
 mod http;
 mod jobs;
 mod keys;

@@ -39,7 +39,7 @@ const READING: [&str; 30] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 44] = [
+const CHANGING: [&str; 45] = [
     "certs revoke till",
     "apply t.toml",
     "delete t",
@@ -49,6 +49,7 @@ const CHANGING: [&str; 44] = [
     "restart /t/stay",
     "kill /t/stay",
     "quarantine /t/stay",
+    "rehome /t/stay --accept",
     "scale /t/fed 2",
     "spawn /t/fed a",
     "despawn /t/fed/a",

@@ -7,7 +7,7 @@ use pando_supervision::Cluster;
 
 use crate::books::Books;
 use crate::machine::Machine;
-use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, NODE_CRON, SECOND_MEMBER};
+use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, NODE_CRON, SECOND_MEMBER, STAYING};
 use crate::surroundings::violate;
 
 #[derive(Default)]
@@ -16,12 +16,15 @@ pub struct StartOrder {
     has_first_started: bool,
     /// The scheduled times for which each cron job has started.
     cron_times: BTreeSet<(String, u64)>,
+    /// The machine on which the child with `place.stay` has first run.
+    home: Option<usize>,
 }
 
 impl StartOrder {
     pub fn check(&mut self, machines: &[Machine], cluster: &Cluster, books: &mut Books) {
         for (path, incarnation) in books.started.drain(..) {
             match path.as_str() {
+                STAYING => self.check_home(machines),
                 FIRST_MEMBER => self.check_first_member(machines),
                 SECOND_MEMBER => self.check_second_member(),
                 DEPENDENT if !books.succeeded.contains(DEPENDENCY) => {
@@ -30,6 +33,13 @@ impl StartOrder {
                 job if job == CRON_JOB || job.starts_with(NODE_CRON) => self.check_cron_run(job, incarnation, cluster),
                 _ => {}
             }
+        }
+    }
+
+    fn check_home(&mut self, machines: &[Machine]) {
+        let here = machines.iter().position(|machine| machine.children().any(|child| child.path == STAYING));
+        if let Some(here) = here.filter(|here| *here != *self.home.get_or_insert(*here)) {
+            violate("a child stays with its data", format!("{STAYING} has moved to n{}", here + 1));
         }
     }
 

@@ -24,6 +24,7 @@ pub const SECOND_MEMBER: &str = "/group/b";
 pub const DEPENDENCY: &str = "/after/job";
 pub const DEPENDENT: &str = "/after/late";
 pub const KEPT: &str = "/kept/kept";
+pub const STAYING: &str = "/stay/db";
 pub const EVERY_NODE: &str = "/every-node/";
 pub const CRON_JOB: &str = "/cron/job";
 pub const CRON_EVERY_MS: u64 = 2_000;
@@ -52,6 +53,8 @@ pub enum Part {
     EveryNode,
     /// A cron job on every node, which skips the times for which it cannot start at once.
     NodeCron,
+    /// A child with `place.stay`.
+    Stay,
     /// The mailbox has the defaults of edition 2, so only `max_crashes` sets poison aside.
     Edition2,
     /// The nodes run with `--network wan`.
@@ -75,6 +78,7 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend(random.percent(30).then_some(disaster));
     parts.extend(random.percent(50).then_some(Edition2));
     parts.extend(random.percent(30).then_some(NodeCron));
+    parts.extend(random.percent(50).then_some(Stay));
     parts
 }
 
@@ -113,6 +117,7 @@ impl Part {
             Self::Cron => {
                 job(CRON_EVERY_MS * 2 / 3, &format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000))
             }
+            Self::Stay => child("db", "'db'", "place.stay = true"),
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
             Self::NodeCron => {
@@ -127,7 +132,7 @@ impl Part {
     pub fn steady_children(self, nodes: usize) -> usize {
         match self {
             Self::Web => WEB_WORKERS,
-            Self::Patient | Self::Kept | Self::After => 1,
+            Self::Patient | Self::Kept | Self::After | Self::Stay => 1,
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,

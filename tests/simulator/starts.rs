@@ -142,7 +142,7 @@ impl Starts {
 fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
     let process = cluster.process(path).filter(|process| !process.is_spare)?;
     let spec = &process.spec;
-    let is_exempt = spec.job.is_some() || spec.on_every_node || path.as_str() == KEPT;
+    let is_exempt = spec.job.is_some() || spec.on_every_node || spec.place.stay || path.as_str() == KEPT;
     let own = match spec.command.program.as_str() {
         _ if path.as_str() == CRON_JOB => CRON_EVERY_MS,
         _ if is_exempt => return None,

@@ -85,6 +85,9 @@ fn web() -> ChildSpec {
             interval: Duration::from_millis(100),
         },
         place: Place {
+            stay: false,
+            node: None,
+            marker: None,
             require: BTreeSet::from(["disk=ssd".parse().unwrap()]),
             prefer: BTreeSet::from(["zone=a".parse().unwrap(), "zone=b".parse().unwrap()]),
             spread: Some("zone".into()),

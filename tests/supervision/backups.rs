@@ -201,6 +201,7 @@ fn the_states_of_generated_sequences_can_be_restored() {
         let sequence = match seed % 8 {
             0 => generator::run(seed, 150),
             1 => policies::run(seed, 150),
+            3 => planned::run_with_homes(seed, 150),
             4 => planned::run(seed, 150),
             5 => on_demand::run(seed, 150),
             6 => outages::run(seed, 150),

@@ -16,6 +16,7 @@ mod event_log;
 mod follow_ups;
 mod groups;
 mod growth;
+mod homes;
 mod intensity;
 mod isolation;
 mod jobs;

@@ -143,6 +143,11 @@ fn random_sequences_with_planned_work_break_no_rule_and_heal() {
 }
 
 #[test]
+fn random_sequences_with_children_that_stay_break_no_rule_and_heal() {
+    sequences_reach([EventKind::ChildRehomed], planned::run_with_homes);
+}
+
+#[test]
 fn random_sequences_with_outages_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildUnreachable, EventKind::ChildReachable], outages::run);
 }

@@ -117,6 +117,7 @@ pub fn compare(golden: &mut Golden) {
         of_suspect_nodes(golden),
         of_disks_and_problems(golden),
         of_retries_and_states(golden),
+        of_homes(golden),
         of_missed_times(golden),
     ]
     .concat();
@@ -421,6 +422,29 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(493, |of: Letters| of.key, Some(text())),
         line(494, |of: Head| of.mail_capacity, 300),
         line(495, |of: ReadyOptions| of.within, Some(Duration::from_millis(1_500))),
+    ]
+}
+
+fn of_homes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::deploy::{MoveGoal, NewHome, PlannedChange};
+    use pando_protocol::ids::{Incarnation, SessionId};
+    use pando_protocol::spec::{FolderMarker, Place};
+    use pando_supervision::cluster::{Home, HomeFolder, Process, Tie};
+
+    let node = || "n1".parse::<NodeName>().unwrap();
+    let rehome = |home| PlannedChange::Rehome("/t/a".parse().unwrap(), home);
+    golden.values("Rehome", &[NewHome::Same, NewHome::Node(node()), NewHome::Any].map(rehome));
+    golden.values("Staying", &[(PlannedChange::ExpectReturn(node()), MoveGoal::Staying(node()))]);
+    let folder =
+        HomeFolder { marker: 300, marked_by: Some(Incarnation(2)), is_tentative: true, mismatch: Some("text".into()) };
+    let home = |tie| line(573, |of: Process| of.home, Some(Box::new(Home { node: node(), tie })));
+    vec![
+        line(570, |of: Place| of.stay, true),
+        line(571, |of: Place| of.node, Some(node())),
+        line(572, |of: Place| of.marker, Some(FolderMarker::Write(300))),
+        line(572, |of: Place| of.marker, Some(FolderMarker::Expect(300))),
+        home(Tie::Folder(folder)),
+        home(Tie::Upgrade(SessionId(300))),
     ]
 }
 

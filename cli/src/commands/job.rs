@@ -247,5 +247,8 @@ impl NextTimes {
 /// Whether a node could run the job if it were empty.
 fn could_take(node: &NodeRow, job: &ProcessSpec) -> bool {
     let has_labels = job.place.require.iter().all(|label| node.labels.contains(&label.to_string()));
-    node.state == NodeState::Up && job.slots <= node.slots && has_labels
+    node.state == NodeState::Up
+        && job.slots <= node.slots
+        && has_labels
+        && job.place.node.as_ref().is_none_or(|only| *only == node.name)
 }

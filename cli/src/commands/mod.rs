@@ -25,6 +25,7 @@ pub mod man;
 pub mod node;
 pub mod quarantine;
 pub mod rebalance;
+pub mod rehome;
 pub mod reload;
 pub mod restart;
 pub mod revert;

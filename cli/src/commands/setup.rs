@@ -12,6 +12,7 @@ use pando_protocol::client::node_file::setting;
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::replace::FileReplacement;
+use pando_protocol::spec::Label;
 
 use super::certs::{ADMIN, Validity, admin_name, failure, remember, report};
 use crate::context::Target;
@@ -49,6 +50,9 @@ pub struct SetupCommand {
     /// Use wan if the machines are at different sites. Default: lan, or what the first call has said
     #[arg(long, value_parser = ["lan", "wan"], ignore_case = true)]
     network: Option<String>,
+    /// A label for all nodes of this call, or for one as in n1:disk=ssd; may be repeated
+    #[arg(long = "label", value_name = "[NAME:]KEY=VALUE", value_parser = label)]
+    labels: Vec<(Option<NodeName>, Vec<Label>)>,
     #[command(flatten)]
     validity: Validity,
 }
@@ -68,6 +72,12 @@ struct SharedSettings {
 impl SetupCommand {
     /// Writes the files, and says how to use them.
     pub fn run(self, target: &Target) -> Result<(), Failure> {
+        let mut labelled = self.labels.iter().filter_map(|(node, _)| node.as_ref());
+        if let Some(name) = labelled.find(|name| self.nodes.iter().all(|node| node.name != **name)) {
+            return Err(Failure::usage(anyhow!(
+                "--label names {name}, which this call does not set up: add {name}=HOST"
+            )));
+        }
         let had_authority = self.ca.join(CA_FILE).exists();
         let shared = self.shared_settings(had_authority).map_err(|why| Failure::usage(anyhow!(why)))?;
         let authority = match &self.cluster {
@@ -92,6 +102,7 @@ impl SetupCommand {
             let mut settings: Vec<_> = own.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
             let (host, port) = node.address.rsplit_once(':').unwrap_or_default();
             settings.extend((port != PORT.to_string()).then(|| ("PANDO_NODE_LISTEN".into(), format!(":{port}"))));
+            settings.extend(self.labels_of(&node.name));
             settings.extend(shared.settings());
             let file = beside.join(format!("{}.node", node.name));
             write(&file, &authority.node_file(&node.name, settings).map_err(failure)?.to_string())?;
@@ -100,6 +111,13 @@ impl SetupCommand {
             steps += &steps_for(&node.name, host, &file);
         }
         output::emit(&format!("\nWith the packages in this folder, these commands start the nodes:\n\n{steps}"))
+    }
+
+    /// The setting with the labels of a node, if it has any.
+    fn labels_of(&self, name: &NodeName) -> Option<(String, String)> {
+        let own = self.labels.iter().filter(|(node, _)| node.as_ref().is_none_or(|node| node == name));
+        let labels = Vec::from_iter(own.flat_map(|(_, labels)| labels).map(Label::to_string));
+        (!labels.is_empty()).then(|| ("PANDO_NODE_LABELS".into(), labels.join(",")))
     }
 
     fn shared_settings(&self, had_authority: bool) -> Result<SharedSettings, String> {
@@ -193,6 +211,12 @@ fn steps_for(name: &NodeName, host: &str, file: &Path) -> String {
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let written = FileReplacement::of(file).keeping_access(0o600).write(text.as_bytes());
     written.map_err(|error| Failure::failed(error).context(format!("{} cannot be written", file.display())))
+}
+
+fn label(text: &str) -> Result<(Option<NodeName>, Vec<Label>), String> {
+    let (node, labels) = text.split_once(':').map_or((None, text), |(node, labels)| (Some(node.trim()), labels));
+    let node = node.map(str::parse::<NodeName>).transpose().map_err(|error| error.to_string())?;
+    Ok((node, labels.split(',').map(|label| label.trim().parse()).collect::<Result<_, _>>()?))
 }
 
 fn machine(text: &str) -> Result<Machine, String> {

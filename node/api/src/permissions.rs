@@ -176,6 +176,7 @@ fn changed_path(change: &Change) -> Option<Path> {
         Operation::Delete(tree, _)
         | Operation::Revert { tree, .. }
         | Operation::Planned(PlannedChange::RevertKeepingSizes { tree, .. }) => Some(Path::root(tree)),
+        Operation::Planned(PlannedChange::Rehome(path, _)) => Some(path.clone()),
         Operation::Planned(PlannedChange::Move(moves)) => {
             let mut upwards = std::iter::successors(Some(moves.first()?.path.clone()), Path::parent);
             upwards.find(|above| moves.iter().all(|one| one.path.is_within(above)))

@@ -34,6 +34,7 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Spec(Box::new(spec))
         }
         Query::Deployment(path) => Found::Deployment(Box::new(existing(cluster, &path, report::deployment)?)),
+        Query::Moves(MoveGoal::Staying(node)) => Found::Moves(report::staying_runs(cluster, &node)),
         Query::Moves(goal) => {
             if let MoveGoal::Rebalance(Some(path)) = &goal {
                 existing(cluster, path, |_, _| Some(()))?;

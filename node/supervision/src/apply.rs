@@ -4,6 +4,7 @@ mod access;
 mod timers;
 mod wakeups;
 
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::message::{Change, Changed, Difference, MailChanged, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
@@ -124,6 +125,8 @@ impl Transition<'_> {
         let (differences, mail) = match request.operation() {
             Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
             Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover, PoolSizes::Restored)?, None),
+            Operation::Planned(PlannedChange::Rehome(path, to)) => (self.rehome(path, to)?, None),
+            Operation::Planned(PlannedChange::ExpectReturn(node)) => (self.expect_return(node)?, None),
             Operation::Planned(change) => (self.change_plans(change)?, None),
             Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
             Operation::Scale { pool, count } => (self.scale(pool, count)?, None),

@@ -359,6 +359,8 @@ event_kinds! {
     StateSet = "state_set",
     /// An operator let messages skip their retry delay.
     MessagesRetried = "messages_retried",
+    /// An operator changed where a child stays.
+    ChildRehomed = "child_rehomed",
 }
 
 /// The leader and the members of the Raft group.

@@ -5,6 +5,7 @@ pub mod desired;
 mod dismissal;
 pub(crate) mod drain;
 mod every_node;
+pub(crate) mod homes;
 mod leadership;
 mod loss;
 pub(crate) mod moves;

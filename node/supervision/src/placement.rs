@@ -7,6 +7,8 @@ pub(crate) mod colocation;
 pub(crate) mod drained;
 pub(crate) mod fit;
 pub(crate) mod gathering;
+pub(crate) mod homes;
+pub(crate) mod pinned;
 mod queue;
 pub(crate) mod reservations;
 pub(crate) mod start_rate_limit;

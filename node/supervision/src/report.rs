@@ -14,6 +14,7 @@ pub mod turns;
 pub mod views;
 pub(crate) mod waiting;
 
+pub use crate::nodes::homes::staying_runs;
 pub use avoided::avoided_nodes;
 pub use deploys::{deployment, kept_spec};
 pub use explain::explain;

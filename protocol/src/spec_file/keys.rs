@@ -234,6 +234,8 @@ pub(super) const PLACE: &[SpecKey<Place>] = &[
     key!("require" => require = labels()),
     key!("prefer" => prefer = labels()),
     key!("spread" => spread = string("the key of a label such as \"zone\"")),
+    key!("stay" => stay = boolean()),
+    key!("node" => node = node_name()),
 ];
 
 pub(super) const ON_EXIT: &[SpecKey<ExitRuleKeys>] = &[

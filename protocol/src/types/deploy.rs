@@ -41,6 +41,21 @@ pub enum PlannedChange {
         /// What happens to the messages of current mailboxes that the older spec does not have.
         leftover: Leftover,
     },
+    /// Changes where a child with `place.stay` stays.
+    Rehome(Path, NewHome),
+    /// Announces a restart of this node. Its children with `on_disconnect = "keep"` wait for its return.
+    ExpectReturn(NodeName),
+}
+
+/// Where a child with `place.stay` runs from now on. It takes its folder there as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewHome {
+    /// The node on which it stays now.
+    Same,
+    /// This node.
+    Node(NodeName),
+    /// Whichever node placement chooses.
+    Any,
 }
 
 /// The move of one child.
@@ -62,6 +77,8 @@ pub enum MoveGoal {
     Rebalance(Option<Path>),
     /// The workers of pools are to leave a node.
     Leave(NodeName),
+    /// Nothing moves. The answer lists the runs that cannot leave this node, each with that node as its destination.
+    Staying(NodeName),
 }
 
 /// The progress of the updates and moves at and below a path.

@@ -210,7 +210,8 @@ pub enum Observation {
     },
     /// The process of a run with `on_disconnect = "continue"` ended while its node was cut off, and the node starts it again.
     Restarted(Box<LocalRestart>),
-    /// A ready run has failed the readiness check that `ready.every` repeats, or has passed it again.
+    /// A ready run has failed the readiness check that `ready.every` repeats, or has passed it again. For a run
+    /// that has not started, this says whether its folder lacks the right marker.
     Rechecked {
         /// The child.
         path: Path,

@@ -15,7 +15,7 @@ use self::job::JobSpec;
 use self::on_demand::OnDemand;
 use crate::types::checksum::Checksum;
 use crate::types::codec::table as added;
-use crate::types::ids::{ChildId, Path, TreeName};
+use crate::types::ids::{ChildId, NodeName, Path, TreeName};
 use crate::types::package::{Image, Package};
 
 mod budget;
@@ -444,6 +444,24 @@ pub struct Place {
     /// The key of a node label, such as `zone`. Siblings with the same `spread` are distributed over nodes with
     /// different values of that label.
     pub spread: Option<String>,
+    /// Whether the process stays on the node where it first ran, and starts only in the folder that it had there.
+    #[serde(default, with = "added::PlaceStayKey")]
+    pub stay: bool,
+    /// The only node on which the process may run.
+    #[serde(default, with = "added::PlaceNodeKey")]
+    pub node: Option<NodeName>,
+    /// The cluster sets this for each run of a process that stays. A spec must not set it.
+    #[serde(default, with = "added::FolderMarker")]
+    pub marker: Option<FolderMarker>,
+}
+
+/// What a node does with the marker in a child's folder before it starts that child.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FolderMarker {
+    /// The node writes this number.
+    Write(u64),
+    /// The node waits until the folder has this number.
+    Expect(u64),
 }
 
 /// A rule that overrides how certain exits are treated.

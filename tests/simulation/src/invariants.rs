@@ -16,6 +16,7 @@ use pando_supervision::state::history::HISTORY_KEPT;
 
 mod drains;
 mod groups;
+pub(crate) mod homes;
 mod jobs;
 mod keys;
 mod mail;

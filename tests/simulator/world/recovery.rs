@@ -9,7 +9,7 @@ use super::World;
 use crate::children::Child;
 use crate::clients::{MAX_RESTARTS, STEADY_CHILDREN};
 use crate::machine::Machine;
-use crate::parts::{EVERY_NODE, KEPT, PATIENCE_MS, Part, WEB_WORKERS};
+use crate::parts::{EVERY_NODE, KEPT, PATIENCE_MS, Part, STAYING, WEB_WORKERS};
 use crate::surroundings::{now, scaled, shared, trace, violate};
 use crate::{mail, planned};
 
@@ -99,7 +99,10 @@ impl World {
             && steady.iter().all(|child| child.path != KEPT)
             && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
         let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(machines)).sum();
-        let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost);
+        let home = cluster.process(&STAYING.parse().expect("a path")).and_then(|process| process.only_node());
+        let is_home_broken = steady.iter().all(|child| child.path != STAYING)
+            && home.is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home));
+        let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost) - usize::from(is_home_broken);
         let paths = BTreeSet::from_iter(steady.iter().map(|child| child.path.as_str()));
         (steady.len() != wanted).then(|| format!("{} of {wanted} children run: {paths:?}", steady.len()))
     }

@@ -55,6 +55,9 @@ impl Elements {
             env: BTreeMap::from([(String::new(), String::new())]),
             normal_exit: BTreeSet::from([1]),
             place: Place {
+                stay: false,
+                node: None,
+                marker: None,
                 require: BTreeSet::from(["a=".parse().unwrap()]),
                 prefer: BTreeSet::from(["a=".parse().unwrap()]),
                 spread: None,

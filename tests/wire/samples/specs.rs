@@ -50,6 +50,9 @@ pub fn processes() -> Vec<ProcessSpec> {
             interval: Duration::from_millis(200),
         },
         place: Place {
+            stay: false,
+            node: None,
+            marker: None,
             require: BTreeSet::from(["disk=ssd".parse().unwrap()]),
             prefer: BTreeSet::from(["zone=a".parse().unwrap()]),
             spread: Some("zone".into()),

@@ -237,6 +237,7 @@ fn process(phase: ProcessPhase) -> Process {
     Process {
         passed_jobs: Default::default(),
         is_spare: false,
+        home: None,
         job: None,
         spec: Arc::new(super::specs::processes().remove(1)),
         window: Window::default(),

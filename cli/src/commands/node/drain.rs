@@ -11,6 +11,7 @@ use pando_protocol::message::{Change, Freshness};
 use pando_protocol::view::{NodeRow, NodeState, State, TreeRow};
 use tokio::time::Instant;
 
+use super::staying::{names, staying_on};
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -35,24 +36,38 @@ pub struct Drain {
     /// Return as soon as the cluster has recorded the drain
     #[arg(long)]
     no_wait: bool,
+    /// Succeed even if children remain that only this node may run, as with place.stay
+    #[arg(long, conflicts_with = "no_wait")]
+    allow_staying: bool,
 }
 
 impl Drain {
     /// Asks for it, and waits.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { node, deadline, wait: _, no_wait } = self;
+        let Self { node, deadline, wait: _, no_wait, allow_staying } = self;
         let started = Instant::now();
         with(target, async |connection| {
             let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
             if no_wait {
+                let moving = &moving - &staying_on(connection, &node).await?;
                 let text = format!("{node} is being drained: {} will leave it\n", human::children(moving.len()));
                 return output::emit(&text);
             }
             let what = format!("{node} to be empty");
             let moved =
                 waiting::until(&what, started, deadline, async || poll(connection, &node, &moving).await).await?;
-            output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"))
+            if moved.staying.is_empty() {
+                return output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"));
+            }
+            let text = format!(
+                "{node} is drained, and {moved}; these cannot leave it, and keep running: {}",
+                names(&moved.staying)
+            );
+            if !allow_staying {
+                return Err(Failure::failed(anyhow!("{text}; add --allow-staying if they may stop with the node")));
+            }
+            output::emit(&format!("{text}\n"))
         })
         .await
     }
@@ -64,6 +79,8 @@ struct Moved {
     ready: usize,
     /// Those that are not to run: stopped, ended, or of a tree that has failed.
     down: Vec<Path>,
+    /// Those that only the drained node may run.
+    staying: BTreeSet<Path>,
 }
 
 impl fmt::Display for Moved {
@@ -92,12 +109,13 @@ async fn poll(
     if !rows.view.confirmed {
         return Ok(WaitProgress::Unsure(unconfirmed(&rows.view)));
     }
-    progress_of(node, moving, &nodes.value, &rows.value)
+    progress_of(node, moving, staying_on(connection, node).await?, &nodes.value, &rows.value)
 }
 
 fn progress_of(
     node: &NodeName,
     moving: &BTreeSet<Path>,
+    staying: BTreeSet<Path>,
     nodes: &[NodeRow],
     rows: &[TreeRow],
 ) -> Result<WaitProgress<Moved>, Failure> {
@@ -113,9 +131,10 @@ fn progress_of(
     }
     let failed: BTreeSet<&Path> = rows.iter().filter(|row| row.state == State::Failed).map(|row| &row.path).collect();
     let is_under_way = |row: &&TreeRow| moving.contains(&row.path) && is_awaited(row, &failed);
-    let mut missing = rows.iter().filter(|row| row.node.as_ref() == Some(node) || is_under_way(row));
-    Ok(match missing.next() {
-        None if there == 0 => WaitProgress::There(moved(moving, rows)),
+    let mut must_leave = rows.iter().filter(|row| !staying.contains(&row.path));
+    let missing = must_leave.find(|row| row.node.as_ref() == Some(node) || is_under_way(row));
+    Ok(match missing {
+        None if there as usize == staying.len() => WaitProgress::There(moved(moving, staying, rows)),
         None => WaitProgress::NotYet(remaining),
         Some(first) => {
             let why = first.waiting.as_deref().unwrap_or("it moves");
@@ -125,10 +144,10 @@ fn progress_of(
 }
 
 /// Those that were deleted meanwhile count as neither.
-fn moved(moving: &BTreeSet<Path>, rows: &[TreeRow]) -> Moved {
-    let rows = rows.iter().filter(|row| moving.contains(&row.path));
+fn moved(moving: &BTreeSet<Path>, staying: BTreeSet<Path>, rows: &[TreeRow]) -> Moved {
+    let rows = rows.iter().filter(|row| moving.contains(&row.path) && !staying.contains(&row.path));
     let (ready, down): (Vec<&TreeRow>, Vec<&TreeRow>) = rows.partition(|row| row.state == State::Running);
-    Moved { ready: ready.len(), down: down.into_iter().map(|row| row.path.clone()).collect() }
+    Moved { ready: ready.len(), down: down.into_iter().map(|row| row.path.clone()).collect(), staying }
 }
 
 /// Whether a child that moves is to be ready and is not. One whose supervisor is to start again is down till then, and to run: its
@@ -192,7 +211,7 @@ mod tests {
     fn judged(children: u32, moving: &[&str], rows: &[TreeRow]) -> Result<String, String> {
         let drained = node(NodeState::Draining, children);
         let moving: BTreeSet<Path> = moving.iter().map(|text| path(text)).collect();
-        match progress_of(&drained.name, &moving, std::slice::from_ref(&drained), rows).unwrap() {
+        match progress_of(&drained.name, &moving, BTreeSet::new(), std::slice::from_ref(&drained), rows).unwrap() {
             WaitProgress::There(moved) => Ok(moved.to_string()),
             WaitProgress::NotYet(why) | WaitProgress::UnderWay(why) | WaitProgress::Unsure(why) => Err(why),
         }
@@ -214,7 +233,8 @@ mod tests {
     fn a_node_that_somebody_undrained_meanwhile_is_not_called_drained() {
         for children in [0, 2] {
             let undrained = node(NodeState::Up, children);
-            let judged = progress_of(&undrained.name, &BTreeSet::new(), std::slice::from_ref(&undrained), &[]);
+            let judged =
+                progress_of(&undrained.name, &BTreeSet::new(), BTreeSet::new(), std::slice::from_ref(&undrained), &[]);
             let Err(failure) = judged else { panic!("it is up, with {children} children") };
             assert_eq!(failure.code, Some(Code::Failed));
             let text = failure.error.unwrap().to_string();

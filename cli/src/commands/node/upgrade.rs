@@ -6,15 +6,17 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::added;
-use pando_protocol::deploy::MoveGoal;
+use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::message::Change;
 use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences::no_majority_without;
 use pando_protocol::session::Build;
-use pando_protocol::view::{ClusterRow, NodeState};
+use pando_protocol::view::{ClusterRow, NodeState, State};
 use tokio::time::Instant;
 
+use super::staying::{names, staying_on};
 use crate::connection::{Connection, Read, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -28,24 +30,50 @@ const RECONNECT_PER_NODE: Duration = Duration::from_millis(10);
 /// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
 ///
 /// Install the new package or replace pando-node first. The command checks the new program, moves the workers of
-/// pools away in turn, moves leadership away and restarts the node. It returns when the node has caught up and all
+/// pools away in turn, waits for running jobs, moves leadership away and restarts the node. It returns when the node has caught up and all
 /// trees that were whole are whole again. If the node already runs the installed program, nothing happens.
 #[derive(Debug, Args)]
 pub struct UpgradeCommand {
     /// The node
     node: NodeName,
-    /// How long to wait for the node and the trees
+    /// How long to wait for running jobs, and again for the node and the trees
     #[arg(long, alias = "deadline", value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
     timeout: Duration,
     /// Restart a voter even if the other voters are no majority without it
     #[arg(long)]
     force: bool,
+    /// Do not wait for the jobs that run on the node; their runs then fail
+    #[arg(long)]
+    interrupt_jobs: bool,
 }
 
 impl UpgradeCommand {
     /// Upgrades the node.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| self.upgrade(connection).await).await
+    }
+
+    async fn wait_for_jobs(&self, connection: &Connection) -> Result<(), Failure> {
+        if self.interrupt_jobs {
+            return Ok(());
+        }
+        let poll = async || {
+            let jobs = BTreeSet::from_iter(
+                confirmed(connection.jobs(None, Linearizable).await?)?.into_iter().map(|job| job.path),
+            );
+            let mut rows = confirmed(connection.tree(None, Linearizable).await?)?;
+            rows.retain(|row| {
+                row.node.as_ref() == Some(&self.node) && jobs.contains(&row.path) && row.state != State::Waiting
+            });
+            let running = names(rows.iter().map(|row| &row.path));
+            Ok(match rows.is_empty() {
+                true => WaitProgress::There(()),
+                false => WaitProgress::NotYet(format!(
+                    "the node is not restarted while it runs {running}; --interrupt-jobs does not wait"
+                )),
+            })
+        };
+        waiting::until(&format!("the jobs on {}", self.node), Instant::now(), self.timeout, poll).await
     }
 
     async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
@@ -68,8 +96,15 @@ impl UpgradeCommand {
         }
         let trees = whole_trees(connection).await?;
         if cluster.rules.is_some_and(|rules| rules >= added::DEPLOYING.since) {
+            self.wait_for_jobs(connection).await?;
+            if cluster.rules >= Some(added::HOMES.since) {
+                connection.change(Change::Planned(PlannedChange::ExpectReturn(node.clone()))).await?;
+            }
             move_workers_away(connection, node).await?;
+            // Another job may have begun during the moves.
+            self.wait_for_jobs(connection).await?;
         }
+        name_single_children(connection, node).await?;
         // The timeout is for the restart. The workers have had the times of their specs.
         let started = Instant::now();
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
@@ -122,6 +157,19 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
         stderr::eprint_message(format_args!(
             "pando: warning: workers of {pool} stop with {node}, because the pool is not whole or they cannot move"
         ));
+    }
+    Ok(())
+}
+
+/// Names the children outside pools that may start on another node, and so leave their folders behind.
+async fn name_single_children(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
+    let staying = staying_on(connection, node).await?;
+    let rows = confirmed(connection.tree(None, Linearizable).await?)?;
+    let here = rows.iter().filter(|row| row.node.as_ref() == Some(node)).map(|row| &row.path);
+    let single =
+        names(here.filter(|path| path.index().is_none() && path.name() != node.as_str() && !staying.contains(path)));
+    if !single.is_empty() && confirmed(connection.nodes(Linearizable).await?)?.len() > 1 {
+        emit(&format!("these children may start on another node, without the content of their folders: {single}\n"))?;
     }
     Ok(())
 }

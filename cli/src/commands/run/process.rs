@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use clap::Args;
+use pando_protocol::ids::NodeName;
 use pando_protocol::on_demand::assignments;
 use serde_json::{Map, Value, json};
 
@@ -17,6 +18,9 @@ pub struct TaskProcess {
     /// Label that the node must have; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     require: Vec<String>,
+    /// Node on which the task runs
+    #[arg(long, value_name = "NAME")]
+    node: Option<NodeName>,
     /// Working folder on the node; a relative program is then looked up there and is not sent
     #[arg(long, value_name = "FOLDER")]
     cwd: Option<String>,
@@ -51,11 +55,15 @@ impl TaskProcess {
         if let Some(missing) = sent.iter().find(|file| !Path::new(file).exists()) {
             return Err(format!("there is no file {missing:?} on this machine, so it cannot be sent to the node"));
         }
+        let mut place = json!({ "require": self.require });
+        if let Some(node) = &self.node {
+            place["node"] = json!(node);
+        }
         let keys = [
             ("command", json!(command)),
             ("env", json!(assignments(&self.env).map_err(|why| format!("--env: {why}"))?)),
             ("files", sent.iter().map(|from| json!({ "from": from, "to": copy_of(from) })).collect()),
-            ("place", json!({ "require": self.require })),
+            ("place", place),
             ("cwd", json!(self.cwd)),
             ("user", json!(self.user)),
             ("memory", json!(self.memory)),

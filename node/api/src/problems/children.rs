@@ -36,6 +36,7 @@ pub(super) fn of_member(facts: &Facts<'_>, crashes: &mut CrashTimes, row: &TreeR
         let found = jobs::of_job(facts, row, member)
             .or_else(|| child.stays_down())
             .or_else(|| child.suspected())
+            .or_else(|| child.lacks_data())
             .or_else(|| child.lacks_node())
             .or_else(|| child.unhealthy())
             .or_else(|| child.crashing(crashes))
@@ -110,6 +111,27 @@ impl Child<'_, '_> {
     fn suspected(&self) -> Option<Problem> {
         self.member.fatal_runs.as_ref().and_then(|_| self.facts.cluster.suspicion(self.path))?;
         self.explained("takes_nodes_down", Critical, "is suspected of taking its nodes down")
+    }
+
+    fn lacks_data(&self) -> Option<Problem> {
+        let (path, process) = (self.path, self.member.process()?);
+        let node = process.home_folder().and(process.only_node())?;
+        let is_gone = !self.facts.cluster.nodes.contains_key(node) && self.row.waiting.is_some();
+        let (cause, action) = match process.wrong_folder() {
+            Some(why) => {
+                (why, format!("restore that folder; `pando rehome {path} --accept` starts it with what is there now"))
+            }
+            None if is_gone => (
+                format!("{node} is not a node of this cluster"),
+                format!("restore its folder on a node, and run `pando rehome {path} --to NODE`"),
+            ),
+            None => return None,
+        };
+        Some(
+            self.problem("data_missing", Critical, &format!("waits for its data on {node}"))
+                .because(cause)
+                .advising(action),
+        )
     }
 
     fn lacks_node(&self) -> Option<Problem> {

@@ -1,5 +1,6 @@
 //! Delays the start of a run until its files are installed and its worker socket exists.
 
+use super::marker;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use pando_node_host::threads::Pool;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{OnDisconnect, ProcessSpec};
+use pando_protocol::spec::{FolderMarker, OnDisconnect, ProcessSpec};
+use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::files::NodeFiles;
@@ -20,6 +22,8 @@ use crate::worker::socket::{SocketFolder, WorkerSocket};
 
 /// The file system may be frozen if an operation has been waiting for this long.
 const SUSPECTED_FREEZE: Duration = Duration::from_millis(200);
+/// A run whose folder lacks its marker looks again this often, because an operator may restore the folder.
+const MARKER_RECHECK: Duration = Duration::from_secs(1);
 
 /// A run that can start, with its socket if it has a mailbox.
 pub type PreparedRun = (RunStart, Option<WorkerSocket>);
@@ -29,6 +33,7 @@ pub struct PreparingRuns {
     sources: Arc<RunSources>,
     waiting: BTreeMap<Incarnation, (RunStart, AbortHandle)>,
     tasks: JoinSet<(Incarnation, Result<Option<WorkerSocket>, String>)>,
+    marker_reports: mpsc::UnboundedReceiver<Observation>,
 }
 
 struct RunSources {
@@ -36,12 +41,15 @@ struct RunSources {
     sockets: SocketFolder,
     disk: Disk,
     folders: RunFolders,
+    report_marker: mpsc::UnboundedSender<Observation>,
 }
 
 impl PreparingRuns {
     pub fn new(files: NodeFiles, sockets: SocketFolder, disk: Disk, folders: RunFolders) -> Self {
+        let (report_marker, marker_reports) = mpsc::unbounded_channel();
         Self {
-            sources: Arc::new(RunSources { files, sockets, disk, folders }),
+            marker_reports,
+            sources: Arc::new(RunSources { files, sockets, disk, folders, report_marker }),
             waiting: BTreeMap::new(),
             tasks: JoinSet::new(),
         }
@@ -92,11 +100,16 @@ impl PreparingRuns {
         Some(order)
     }
 
-    /// Waits for the next run that can start, or for the event of its failure. Returns `None` if no run waits. This is
+    /// Waits for the next run that can start, or for an event about one that cannot. Returns `None` if no run waits. This is
     /// cancel-safe.
     pub async fn next(&mut self) -> Option<Result<PreparedRun, Box<ChildEvent>>> {
         loop {
-            let Ok((run, result)) = self.tasks.join_next().await? else { continue };
+            let finished = tokio::select! {
+                biased;
+                Some(report) = self.marker_reports.recv() => return Some(Err(Box::new(ChildEvent::Observed(report)))),
+                finished = self.tasks.join_next() => finished?,
+            };
+            let Ok((run, result)) = finished else { continue };
             let Some((start, _)) = self.waiting.remove(&run) else { continue };
             let why = match result {
                 Ok(socket) => return Some(Ok((start, socket))),
@@ -115,7 +128,7 @@ impl PreparingRuns {
     }
 
     fn needs_the_disk(&self, RunStart { incarnation, spec, .. }: &RunStart) -> bool {
-        spec.has_files() || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
+        spec.has_files() || spec.place.stay || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
     }
 
     /// Whether the reaper may hang when it makes the run's working folder. Such a run waits here instead, because the
@@ -129,6 +142,9 @@ impl PreparingRuns {
         let (sources, RunStart { path, incarnation, spec, .. }) = (self.sources.clone(), start.clone());
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
+            if let Some(FolderMarker::Expect(number)) = spec.place.marker {
+                sources.until_marked((&path, incarnation), &folder, number).await;
+            }
             if waits_for_disk {
                 sources.admit(&path, &folder, &spec).await;
             }
@@ -140,12 +156,31 @@ impl PreparingRuns {
 }
 
 impl RunSources {
+    /// Waits until the folder has this marker, and reports what is there meanwhile.
+    async fn until_marked(&self, (path, incarnation): (&Path, Incarnation), folder: &str, number: u64) {
+        let mut reported = None;
+        loop {
+            let folder = self.disk.folder().join("work").join(folder);
+            let failure = self.disk.run(move || marker::mismatch(&folder, number)).await;
+            if failure != reported {
+                reported.clone_from(&failure);
+                _ = self.report_marker.send(Observation::Rechecked { path: path.clone(), incarnation, failure });
+            }
+            if reported.is_none() {
+                return;
+            }
+            tokio::time::sleep(MARKER_RECHECK).await;
+        }
+    }
+
     /// Waits while the disk is frozen. A child that has never run here also waits while the disk is full.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn admit(&self, path: &Path, folder: &str, spec: &ProcessSpec) {
         self.disk.probe().await;
         // A child with a folder of its own may leave no trace here. If labels tie it to this node, it must start anyway.
-        if spec.cwd.as_ref().is_some_and(|folder| folder.starts_with('/')) && !spec.place.require.is_empty() {
+        if spec.cwd.as_ref().is_some_and(|folder| folder.starts_with('/'))
+            && (!spec.place.require.is_empty() || spec.place.node.is_some())
+        {
             return;
         }
         let traces = [self.disk.folder().join("work").join(folder), log_folder(self.disk.folder(), path)];
@@ -186,6 +221,11 @@ impl RunSources {
     ) -> Result<Option<WorkerSocket>, String> {
         if spec.has_files() {
             self.files.install(run, folder, spec.clone()).await?;
+        }
+        if let Some(FolderMarker::Write(number)) = spec.place.marker {
+            let (work, own) = (self.disk.folder().join("work"), folder.to_owned());
+            let written = self.disk.run(move || marker::write(&work, &own, number)).await;
+            written.map_err(|error| format!("cannot write the marker of its folder: {error}"))?;
         }
         let socket = match (&spec.mailbox, &spec.run_as) {
             (None, _) => return Ok(None),

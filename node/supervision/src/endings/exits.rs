@@ -50,6 +50,7 @@ impl Transition<'_> {
         let job = self.job_ending(path, &run, &over);
         self.take_off(path, &run);
         self.forget_failing(path, &run);
+        self.home_left(path, &run, &over);
         let process = self.process_for_review(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);

@@ -208,6 +208,7 @@ fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> 
     let reserved = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
     node.current == Some(id)
         && !is_drained(cluster, name)
+        && process.may_run_on(name)
         && process.spec.place.require.is_subset(&node.labels)
         && free(node) + u64::from(assigned) + u64::from(reserved) >= u64::from(process.spec.slots)
 }

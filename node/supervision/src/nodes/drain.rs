@@ -33,6 +33,7 @@ impl Transition<'_> {
             // Slots that are reserved for children on this node stay reserved, but are now used only if no other node
             // has room.
             self.node(name).drained = true;
+            self.expect_no_return(name);
             let text = format!(
                 "{name} is drained: {} to move to other nodes",
                 quantity(&self.cluster, moves.len(), "[child is|children are]")
@@ -95,6 +96,7 @@ impl Transition<'_> {
             };
             return Err(Rejection::WrongNodeState { node: name.clone(), why });
         }
+        self.expect_no_return(name);
         self.forget_node(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator"));
         Ok(Vec::new())
@@ -122,6 +124,7 @@ impl Transition<'_> {
         while let Some(teardown) = self.cluster.teardowns.iter().find(|teardown| teardown.node == *name) {
             self.continue_teardown(teardown.clone());
         }
+        self.expect_no_return(name);
         self.forget_node(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));
         Ok(Vec::new())
@@ -136,7 +139,7 @@ fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> b
         cluster
             .nodes
             .get(name)
-            .is_some_and(|node| lacking_labels(node, &process.spec).is_none() && process.spec.slots <= node.slots)
+            .is_some_and(|node| lacking_labels(name, node, process).is_none() && process.spec.slots <= node.slots)
     };
     let is_missing = match &process.phase {
         ProcessPhase::Pending(_) => could_run_there(),

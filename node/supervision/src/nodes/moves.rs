@@ -151,7 +151,7 @@ impl Transition<'_> {
             .nodes
             .get(&node)
             .zip(self.cluster.process(path))
-            .is_some_and(|(node, process)| takes(node, process))
+            .is_some_and(|(known, process)| takes(&node, known, process))
     }
 
     /// Whether the nodes reserved for these runs have the children's files. A node that lacks them is asked to fetch

@@ -101,6 +101,7 @@ impl Transition<'_> {
         self.insert_node(&name, node);
         self.reserve_for_delayed(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
         self.reserve_for_copies(&name, id);
+        self.welcome_pinned(&name);
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
         }
@@ -122,6 +123,7 @@ impl Transition<'_> {
         }
         if self.set_abilities(name, rules, enforces) {
             self.reserve_for_copies(name, session);
+            self.welcome_pinned(name);
         }
         Ok(Done::Rules(rules))
     }
@@ -181,6 +183,7 @@ impl Transition<'_> {
             }
             Observation::Rechecked { path, incarnation, failure } => {
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
+                    self.folder_checked(&path, &run, failure.as_deref());
                     self.rechecked(&path, &run, failure.as_deref());
                 }
             }
@@ -205,6 +208,7 @@ impl Transition<'_> {
         }
         let at = self.now();
         self.penalize_failed_starts(path, node);
+        self.home_started(path, &run);
         let process = self.process(path);
         process.refused_by.clear();
         if process.refusals.remove(node).is_some() {

@@ -24,6 +24,7 @@ use crate::versions::RULES_3;
 impl Transition<'_> {
     /// Places a waiting child or group. If no node can take it, it keeps waiting, and the reason is stored with it.
     pub fn place(&mut self, path: &Path) {
+        self.reserve_for_pinned([path]);
         let placed = match self.cluster.process(path) {
             Some(_) => self.place_process(path),
             None => self.place_group(path),
@@ -142,6 +143,7 @@ impl Transition<'_> {
         }
         let since = self.now();
         self.take_reservation(path);
+        self.home_assigned(path, &node, session);
         let process = self.process(path);
         let slots = process.spec.slots;
         let survives_disconnect = process.spec.on_disconnect.outlives_lease();

@@ -11,7 +11,7 @@ use std::cell::LazyCell;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
-use crate::placement::fit::{crowds, has_labels, has_room, is_its_node, obstacle, rank, takes};
+use crate::placement::fit::{crowds, has_room, is_its_node, obstacle, rank, suits, takes};
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
 use crate::state::colocated::CachedView;
@@ -28,7 +28,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let colocation = LazyCell::new(|| colocation(view, path));
     let fits = |&(name, node): &(&NodeName, &Node)| {
         is_its_node(path, process, name)
-            && takes(node, process)
+            && takes(name, node, process)
             && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     };
     let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
@@ -37,7 +37,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         if let Some((name, node)) =
             cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
         {
-            return Err(format!("its node {name} {}", obstacle(node, process).unwrap_or_default()));
+            return Err(format!("its node {name} {}", obstacle(name, node, process).unwrap_or_default()));
         }
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
     }
@@ -105,7 +105,7 @@ pub(crate) fn nodes_that_fit<'a>(
     together: impl Fn(&NodeName, &Node) -> bool,
 ) -> Option<Vec<(&'a NodeName, &'a Node)>> {
     let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
-    let fits: Vec<_> = nodes.filter(|(name, node)| takes(node, process) && together(name, node)).collect();
+    let fits: Vec<_> = nodes.filter(|(name, node)| takes(name, node, process) && together(name, node)).collect();
     (!fits.is_empty()).then_some(fits)
 }
 
@@ -117,8 +117,15 @@ pub(crate) fn nothing_fits(
     together: impl Fn(&NodeName, &Node) -> Option<String>,
 ) -> String {
     const SHOWN: usize = 5;
+    if let Some(name) = process.only_node() {
+        let what = match cluster.nodes.get(name) {
+            Some(node) => obstacle(name, node, process).or_else(|| together(name, node)).unwrap_or_default(),
+            None => "is not a node of this cluster".into(),
+        };
+        return format!("it {} on {name}, which {what}", if process.home.is_some() { "stays" } else { "runs only" });
+    }
     let lacks = cluster.nodes.iter().take(SHOWN).filter_map(|(name, node)| {
-        obstacle(node, process).or_else(|| together(name, node)).map(|what| format!("{name} {what}"))
+        obstacle(name, node, process).or_else(|| together(name, node)).map(|what| format!("{name} {what}"))
     });
     match (lacks.collect::<Vec<_>>().join(", "), cluster.nodes.len()) {
         (_, 0) => "no node has joined yet".into(),
@@ -138,13 +145,13 @@ pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: S
 pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };
-    has_labels(node, &process.spec) && has_room(node, &process.spec)
+    suits(name, node, process) && has_room(node, &process.spec)
 }
 
 /// How many nodes could take the child at `path` now.
 pub(crate) fn fitting(cluster: &Cluster, path: &Path) -> usize {
     let Some(process) = cluster.process(path) else { return 0 };
-    cluster.nodes.values().filter(|node| takes(node, process)).count()
+    cluster.nodes.iter().filter(|(name, node)| takes(name, node, process)).count()
 }
 
 /// The number of nodes that could take the child at `path` with all its colocated siblings. It is `None` if the child
@@ -164,7 +171,7 @@ pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
         let theirs = moving.iter().filter_map(|path| cluster.run(path)).filter(|run| run.node == *name);
         let room = free(node) + theirs.map(|run| u64::from(run.slots)).sum::<u64>();
         let refused = process.refused_by.contains(name);
-        let fits = needed <= room && all().all(|process| has_labels(node, &process.spec));
+        let fits = needed <= room && all().all(|process| suits(name, node, process));
         node.current.is_some() && !node.drained && !refused && fits
     })
 }

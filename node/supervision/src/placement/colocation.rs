@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use pando_protocol::ids::{NodeName, Path};
 
-use crate::placement::fit::{has_labels, lacking_labels};
+use crate::placement::fit::{lacking_labels, suits};
 use crate::placement::gathering::ColocatedSet;
 use crate::state::cluster::{Cluster, Node, Process, ProcessPhase};
 use crate::state::colocated::{Anchor, CachedView, Together, only_node, whereabouts};
@@ -64,7 +64,7 @@ impl Colocation<'_> {
                 Some((None, None)) | None => format!("is not {anchor}, where the rest of {by} is"),
             });
         }
-        if let Some(lacks) = self.to_come.iter().find_map(|process| lacking_labels(node, &process.spec)) {
+        if let Some(lacks) = self.to_come.iter().find_map(|process| lacking_labels(name, node, process)) {
             return Some(format!("{lacks}, which {by} needs as a whole"));
         }
         let (needed, free) = self.room(name, node);
@@ -75,7 +75,7 @@ impl Colocation<'_> {
     pub fn fits(&self, name: &NodeName, node: &Node) -> bool {
         let all_fit = || {
             let (needed, free) = self.room(name, node);
-            needed <= free && self.to_come.iter().all(|process| has_labels(node, &process.spec))
+            needed <= free && self.to_come.iter().all(|process| suits(name, node, process))
         };
         self.anchor.as_ref().map_or_else(all_fit, |anchor| anchor == name)
     }

@@ -7,20 +7,20 @@ use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase};
 use crate::state::queries::{free, used};
 
 /// Whether a node can take a child.
-pub(crate) fn takes(node: &Node, process: &Process) -> bool {
+pub(crate) fn takes(name: &NodeName, node: &Node, process: &Process) -> bool {
     let takes_work = node.current.is_some() && !node.drained;
-    takes_work && has_room(node, &process.spec) && has_labels(node, &process.spec)
+    takes_work && has_room(node, &process.spec) && suits(name, node, process)
 }
 
 /// The reason why a node cannot take a child, or `None` if it can.
-pub(crate) fn obstacle(node: &Node, process: &Process) -> Option<String> {
-    if takes(node, process) {
+pub(crate) fn obstacle(name: &NodeName, node: &Node, process: &Process) -> Option<String> {
+    if takes(name, node, process) {
         return None;
     }
     let what = match node.current {
         None => "is down".into(),
         Some(_) if node.drained => "is drained".into(),
-        Some(_) => lacking_labels(node, &process.spec).unwrap_or_else(|| {
+        Some(_) => lacking_labels(name, node, process).unwrap_or_else(|| {
             format!("has {} of {} slots free, {} needed", free(node), node.slots, process.spec.slots)
         }),
     };
@@ -29,7 +29,11 @@ pub(crate) fn obstacle(node: &Node, process: &Process) -> Option<String> {
 
 /// The label, feature or ability that a child requires and a node lacks, as text. It is `None` if the node has them
 /// all.
-pub(crate) fn lacking_labels(node: &Node, spec: &ProcessSpec) -> Option<String> {
+pub(crate) fn lacking_labels(name: &NodeName, node: &Node, process: &Process) -> Option<String> {
+    let spec = &*process.spec;
+    if let Some(only) = process.only_node().into_iter().chain(&spec.place.node).find(|only| *only != name) {
+        return Some(format!("is not the node {only}"));
+    }
     if has_labels(node, spec) {
         return None;
     }
@@ -41,6 +45,11 @@ pub(crate) fn lacking_labels(node: &Node, spec: &ProcessSpec) -> Option<String> 
     }
     let missing: Vec<_> = spec.place.require.difference(&node.labels).map(ToString::to_string).collect();
     Some(format!("lacks the label {}", missing.join(" and ")))
+}
+
+/// Whether a child may run on a node, if that is up and has room.
+pub(crate) fn suits(name: &NodeName, node: &Node, process: &Process) -> bool {
+    process.may_run_on(name) && has_labels(node, &process.spec)
 }
 
 pub(crate) fn has_labels(node: &Node, spec: &ProcessSpec) -> bool {

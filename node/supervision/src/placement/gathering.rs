@@ -105,7 +105,7 @@ impl<'a> ColocatedSet<'a> {
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         let by = &self.by;
         let Some(session) = node.current.filter(|_| !node.drained) else { return Some("takes no work".into()) };
-        if let Some(lacks) = self.needing.iter().find_map(|(_, process)| lacking_labels(node, &process.spec)) {
+        if let Some(lacks) = self.needing.iter().find_map(|(_, process)| lacking_labels(name, node, process)) {
             return Some(format!("{lacks}, which {by} needs as a whole"));
         }
         let is_there =

@@ -162,14 +162,15 @@ struct PlacementWait<'a> {
 
 impl<'a> PlacementWait<'a> {
     fn of(cluster: &Cluster, member: &'a Member) -> Option<Self> {
-        let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
+        let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, home, .. }) = &member.body else {
             return None;
         };
         let is_plain = pending.not_before <= cluster.head.now
             && !member.is_held()
             && !member.removed
             && spec.job.is_none()
-            && !spec.on_every_node;
+            && !spec.on_every_node
+            && home.is_none();
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // Siblings share a row of the report only if they wait for the same reason. From rules version 3 on, the stored
         // reason may be outdated, and reports compute it from the other fields. So leave the stored reason out of the

@@ -186,6 +186,9 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
                 Some(turn_to_stop(&first))
             }
+            ProcessPhase::Assigned(_) if let Some(why) = member.process().and_then(Process::wrong_folder) => {
+                Some(format!("{why}; restore that folder, or see `pando rehome --help`"))
+            }
             ProcessPhase::Assigned(run) if run.awaits_dependency() => awaited_dependency(cluster, path),
             ProcessPhase::Assigned(run) if let Some(awaited) = liveness::awaited(cluster, path, run) => Some(awaited),
             ProcessPhase::Assigned(run) => match run.stage {

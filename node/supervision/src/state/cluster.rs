@@ -33,6 +33,7 @@ use crate::state::subtree::ByText;
 use crate::state::suspicion::LossWatch;
 
 mod children;
+mod home;
 mod job;
 mod liveness;
 mod member;
@@ -41,6 +42,7 @@ mod penalty;
 mod plan;
 
 pub use children::{Children, Tail};
+pub use home::{Home, HomeFolder, Tie};
 pub use job::{JobExcuse, JobStart, JobState, Occasion};
 pub use liveness::{FailingCheck, PoolRecovery};
 pub use member::{

@@ -7,7 +7,7 @@ use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Label, NodeAbilities, Restart, Strategy};
 
-use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, Supervisor, SupervisorPhase};
+use crate::state::cluster::{Body, Cluster, DownReason, Process, ProcessPhase, Supervisor, SupervisorPhase};
 use crate::state::queries::{has_its_last_run, is_down_for, is_startable};
 use crate::state::subtree::name_below;
 
@@ -135,13 +135,16 @@ pub(crate) struct Requirements {
     pub together: Option<Path>,
     /// The child's own path if it has `count = "every_node"`, because only the node with its name can then take it.
     bound: Option<Path>,
+    /// The node on which the child stays, and the one that its spec names.
+    nodes: [Option<NodeName>; 2],
 }
 
 impl Requirements {
     /// The requirements of the process at `path`.
     pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
-        let spec = &cluster.process(path)?.spec;
+        let Process { spec, home, .. } = cluster.process(path)?;
         Some(Self {
+            nodes: [home.as_ref().map(|home| home.node.clone()), spec.place.node.clone()],
             slots: spec.slots,
             require: spec.place.require.clone(),
             feature: codec::newest_demand(spec),

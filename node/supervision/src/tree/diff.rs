@@ -290,6 +290,14 @@ fn compare_process(
 fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Result<(), Rejection> {
     let runs = cluster.run(path).is_some_and(|run| run.stopping.is_none());
     let could_take = |node: &Node| node.current.is_some() && has_labels(node, spec) && spec.slots <= node.slots;
+    if let Some(name) = spec.place.node.as_ref().filter(|_| runs)
+        && !cluster.nodes.get(name).is_some_and(|node| could_take(node))
+    {
+        let why = format!(
+            "runs, but its place.node {name} is not up or cannot take it: check `pando node ls`, or run `pando stop {path}` before you apply"
+        );
+        return Err(Rejection::WrongState { path: path.clone(), why });
+    }
     if !runs || cluster.nodes.values().any(|node| could_take(node)) {
         return Ok(());
     }
@@ -468,6 +476,8 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
         // These keys decide whether an ended child restarts. If the child stayed down, changing one starts it again.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,
+        // The node writes the marker of a folder before a start.
+        ("place", _) if spec.place.stay && !known.spec.place.stay => true,
         ("place" | "slots", _) => known.reservation.is_some(),
         // The node can change the readiness check of a starting process only if the old and the new check are both
         // `exec` checks. Any other change of `ready` restarts a process that is not ready yet.

@@ -209,7 +209,7 @@ pub(super) fn has_failed(cluster: &Cluster, path: &Path) -> bool {
     matches!(supervisor, Some(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
 }
 
-pub(super) fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
+pub(crate) fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
     match cluster.member(path) {
         Some(member) if member.is_converting() => {
             let why =

@@ -6,7 +6,7 @@ use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::spec::{ChildSpec, ProcessSpec, Work};
 
 use crate::state::agenda::FollowUp;
-use crate::state::cluster::{Cluster, Run};
+use crate::state::cluster::{Cluster, Process, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::queries::goes_on;
 use crate::state::rollouts::{Replacement, ReplacementStage};
@@ -16,6 +16,7 @@ use crate::state::turns::{busy_workers, missing_spare, spare_paths};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::rollouts::{leave_rollout, running};
 use crate::tree::specs::ensure_room_for;
+use crate::versions::RULES_8;
 
 impl Transition<'_> {
     /// Starts the missing spare workers of a pool: the `extra` workers that keep up its capacity while regular ones are
@@ -32,7 +33,7 @@ impl Transition<'_> {
             }
             let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare())
                 && self.cluster.process(path).is_some_and(|process| process.spec == spec);
-            if is_right {
+            if is_right && !waits_for_job(&self.cluster, pool) {
                 self.put_spare_on_trial(pool, path);
             }
             has_version &= is_right;
@@ -48,6 +49,9 @@ impl Transition<'_> {
         let child = ChildSpec { id: ChildId::index(index), work: Work::Process(spec.clone()), ..*of_pool };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
+        if let Some(old) = model_of_spares(&self.cluster, pool).filter(|_| self.cluster.follows(RULES_8)) {
+            self.process(path).passed_jobs = old.passed_jobs.clone();
+        }
         self.cluster.records().index.siblings.forget(pool);
         self.supervisor(pool).children.push(child.id);
         self.report(path, None, EventFacts::SpareAdded);
@@ -80,7 +84,8 @@ impl Transition<'_> {
         let stands_in = supervisor.rests_until.is_some()
             || busy_workers(cluster, pool, spares.len() as u32 + 1).into_iter().any(is_regular);
         let has_work = turns.waiting(pool).any(is_regular)
-            || unfinished_update(cluster, pool).is_some_and(|scope| running(cluster, scope).is_some());
+            || unfinished_update(cluster, pool)
+                .is_some_and(|scope| running(cluster, scope).is_some() && !waits_for_job(cluster, pool));
         let spec = spec_of_spares(cluster, pool);
         let is_of_use = |spare: &Path| {
             let has_version = cluster.process(spare).map(|process| &process.spec) == spec;
@@ -105,10 +110,21 @@ fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Pat
 }
 
 /// The spec for the extra workers (`update.extra`) of a pool. This is the newest spec, unless the pool's rolling update
-/// has halted. Then it is the old spec of the workers that have not been replaced.
+/// has halted or waits for a job. Then it is the old spec of the workers that have not been replaced.
 fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
+    model_of_spares(cluster, pool).map(|old| &old.spec).or_else(|| cluster.wanted_spec(pool))
+}
+
+/// The old worker that spare workers copy, if the update has halted or waits for a job.
+fn model_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Process> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool).peekable();
-    let has_halted = workers.peek().is_some_and(|(_, first)| running(cluster, &first.scope).is_none());
-    let old = has_halted.then(|| workers.find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. })));
-    old.flatten().and_then(|(path, _)| Some(&cluster.process(path)?.spec)).or_else(|| cluster.wanted_spec(pool))
+    let has_halted = running(cluster, &workers.peek()?.1.scope).is_none();
+    if !has_halted && !waits_for_job(cluster, pool) {
+        return None;
+    }
+    cluster.process(workers.find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. }))?.0)
+}
+
+fn waits_for_job(cluster: &Cluster, pool: &Path) -> bool {
+    cluster.follows(RULES_8) && cluster.missing_for_update(pool).is_some_and(|needed| cluster.is_job(&needed))
 }

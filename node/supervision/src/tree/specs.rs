@@ -15,6 +15,7 @@ use crate::command::EventKind;
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::has_drained_reservation;
+use crate::placement::homes::refuse_to_uproot;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
@@ -50,6 +51,7 @@ pub(crate) enum SpecOrigin {
 /// Lists what applying a spec would change, in tree order. The list is empty if the tree matches the spec. It fails if
 /// the tree cannot be changed in this way.
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+    refuse_to_uproot(cluster, spec)?;
     let (found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
     if !found.iter().any(|difference| affects_placement(&difference.keys)) {
         return Ok(found);
@@ -68,6 +70,7 @@ impl Transition<'_> {
     ) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         refuse_before_its_rules(&self.cluster, &spec)?;
+        refuse_to_uproot(&self.cluster, &spec)?;
         let (mut differences, mut plan) = compare(&self.cluster, &spec, origin)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
@@ -90,6 +93,7 @@ impl Transition<'_> {
             return Ok(differences);
         }
         self.review_jobs_before(&spec);
+        self.tie_to_last_nodes(&spec);
         share(&mut spec, &self.cluster);
         let spec = Arc::new(spec);
         match origin {
@@ -135,6 +139,7 @@ impl Transition<'_> {
         self.agenda.add_each(FollowUp::AdvanceWaits, waiting);
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.put_job_schedules(&root, Some(&spec));
+        self.untie_those_that_may_move(&root);
         self.start_root(&root);
         self.end_delays(&differences);
         if matches!(origin, SpecOrigin::Revert(_)) {
@@ -630,6 +635,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         job: None,
         passed_jobs: BTreeSet::new(),
         is_spare: false,
+        home: None,
     }
 }
 

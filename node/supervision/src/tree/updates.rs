@@ -6,7 +6,7 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::spec::{Pool, ProcessSpec, Restart, SupervisorSpec, Work};
 
 use crate::placement::choice::better_spread;
-use crate::placement::fit::has_labels;
+use crate::placement::fit::suits;
 use crate::state::cluster::{Cluster, ProcessPhase, StopReason};
 use crate::state::groups::is_taken_down_with;
 use crate::state::queries::{free, goes_on};
@@ -22,7 +22,7 @@ impl Transition<'_> {
         }
         let (spec, Some(run)) = (new.spec.clone(), self.cluster.run(path).cloned()) else { return };
         let node = &self.cluster.nodes[&run.node];
-        let fits = has_labels(node, &spec) && u64::from(spec.slots) <= free(node) + u64::from(run.slots);
+        let fits = suits(&run.node, node, new) && u64::from(spec.slots) <= free(node) + u64::from(run.slots);
         if run.stopping.is_none() && !fits {
             *what = DifferenceKind::Moved;
             return self.restart_for_update(path, &spec);

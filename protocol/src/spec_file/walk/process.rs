@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
 use super::super::values::SpecReader;
+use crate::types::ids::NodeName;
 use crate::types::input::misleading_path;
 use crate::types::signal::Signal;
 use crate::types::spec::mailbox::MAX_MAILBOX_BYTES;
@@ -111,6 +112,11 @@ impl SpecReader<'_> {
     pub fn place(&mut self, element: &Element) -> Option<Place> {
         const EXPECTED: &str = "a table such as { require = [\"disk=ssd\"], spread = \"zone\" }";
         self.subtable(element, "place", keys::PLACE, EXPECTED).map(|(place, _)| place)
+    }
+
+    pub fn node_name(&mut self, element: &Element) -> Option<NodeName> {
+        let name = self.text(element, "the name of a node such as \"n1\"")?.parse::<NodeName>();
+        name.map_err(|error| self.refuse(&element.span, error.to_string())).ok()
     }
 
     pub fn labels(&mut self, element: &Element) -> Option<BTreeSet<Label>> {

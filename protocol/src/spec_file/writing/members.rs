@@ -222,8 +222,13 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
     let parameters = spec.parameters().into_iter().flatten();
     let parameters =
         parameters.map(|(name, default)| default.as_ref().map_or(name.clone(), |value| format!("{name}={value}")));
-    let place =
-        vec![("require", texts(&place.require)), ("prefer", texts(&place.prefer)), ("spread", json!(place.spread))];
+    let place = vec![
+        ("require", texts(&place.require)),
+        ("prefer", texts(&place.prefer)),
+        ("spread", json!(place.spread)),
+        ("stay", place.stay.then_some(true).into()),
+        ("node", json!(place.node)),
+    ];
     let limits = spec.resource_limits();
     let run_as = run_as.as_deref().cloned().unwrap_or_default();
     let mut keys = vec![

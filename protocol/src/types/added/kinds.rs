@@ -5,9 +5,10 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD, SCHEDULING,
-    SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HOMES, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD,
+    SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
 };
+use crate::types::deploy::{MoveGoal, PlannedChange};
 use crate::types::job::JobAction;
 use crate::types::mail::{MAX_MAIL_BYTES, NewMessage, Settlement, Word};
 use crate::types::message::{Call, Change, Query};
@@ -50,6 +51,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::TreatWaiting { .. } => return Some(MESSAGE_FILTERS),
         Change::Job(..) => (7, "a request about a job"),
         Change::DeleteStates { .. } => return Some(KEYS),
+        Change::Planned(PlannedChange::Rehome(..) | PlannedChange::ExpectReturn(_)) => return Some(HOMES),
         Change::Planned(_) => return Some(DEPLOYING),
         Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
         Change::SendWith(_) => return Some(KEYS),
@@ -126,6 +128,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),
         Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
+        Query::Moves(MoveGoal::Staying(_)) => return Some(HOMES),
         Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),

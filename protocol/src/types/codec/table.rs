@@ -208,6 +208,12 @@ fields! {
     494 MailCapacity: Detail since 8, "the capacity of all mailboxes";
     495 WorkerReadyWithin: Demand since 8, "the spec key ready.within without a check";
 
+    // Children that stay on a node: 570 to 579.
+    570 PlaceStayKey: Demand since 8, "the spec key place.stay";
+    571 PlaceNodeKey: Demand since 8, "the spec key place.node";
+    572 FolderMarker: Demand since 8, "the marker in the folder of a child";
+    573 ChildHome: Detail since 8, "the node on which a child stays";
+
     // Missed times and reverts of jobs: 500 to 519.
     500 DroppedStart: Detail since 8, "the order not to start the run of a job";
     501 JobStart: Detail since 8, "whether the run of a job may be dropped";
@@ -281,5 +287,7 @@ pub const SKIPPED_NUMBERS: Feature = Feature { since: 8, name: "skipping numbers
 pub const DISK_USAGE: Feature = Feature { since: 8, name: "showing or freeing the space on a disk" };
 /// The requests that select waiting messages by their key or error, and that retry or purge those.
 pub const MESSAGE_FILTERS: Feature = Feature { since: 8, name: "filtering or retrying waiting messages" };
+/// Children can stay on a node.
+pub const HOMES: Feature = Feature { since: 8, name: "a request about children that stay on a node" };
 /// The specs and the command that let mailboxes hold more than 512 MiB.
 pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of mailboxes above 512MiB" };

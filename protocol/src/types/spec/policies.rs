@@ -162,6 +162,9 @@ impl TreePolicies {
 /// it.
 fn mistake_about_spares(work: &Work, extra: u32, is_own: bool) -> Option<String> {
     match work {
+        Work::Pool(pool) if pool.process.place.stay && extra > 0 => Some(
+            "a spare worker would run without data, so a pool with place.stay cannot have one: set extra = 0".into(),
+        ),
         Work::Pool(pool) if pool.process.parameters().is_none() => {
             let highest = u64::from(pool.process.all_ports().filter_map(|port| port.number).max()?);
             (highest + u64::from(pool.count) + u64::from(extra) > 1 << 16)

@@ -124,7 +124,9 @@ fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
     let takes_all = |name: &NodeName, node: &Node| {
         let is_elsewhere = runs.iter().all(|run| run.node != *name);
         let has_labels = below.iter().all(|(_, process)| {
-            process.spec.place.require.is_subset(&node.labels) && node.too_old_for(&process.spec).is_none()
+            process.may_run_on(name)
+                && process.spec.place.require.is_subset(&node.labels)
+                && node.too_old_for(&process.spec).is_none()
         });
         node.current.is_some() && !node.drained && is_elsewhere && has_labels && needed <= free(node)
     };
@@ -229,7 +231,10 @@ fn all_fit_beside(cluster: &Cluster, starting: &[Path], Reservation { node: name
             nodes if nodes.is_empty() => needed += u64::from(process.spec.slots),
             _ => {}
         }
-        if !process.spec.place.require.is_subset(&node.labels) || node.too_old_for(&process.spec).is_some() {
+        if !process.may_run_on(name)
+            || !process.spec.place.require.is_subset(&node.labels)
+            || node.too_old_for(&process.spec).is_some()
+        {
             return false;
         }
     }

@@ -35,7 +35,7 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 25] = [
+const ALL: [(&str, StepInvariant); 26] = [
     ("what clients were answered is weighed", what_clients_were_answered_is_weighed),
     ("incarnations of a path grow", incarnations_of_a_path_grow),
     ("a run keeps its place", a_run_keeps_its_place),
@@ -48,6 +48,7 @@ const ALL: [(&str, StepInvariant); 25] = [
     ("what a node gives back unbegun is run", what_a_node_gives_back_unbegun_is_run),
     ("a new generation waits for nothing that still stops", a_new_generation_waits_for_nothing_that_still_stops),
     ("what stays together is placed together", what_stays_together_is_placed_together),
+    ("a child that stays does not move", super::homes::a_child_that_stays_does_not_move),
     ("a drained node is given no work", a_drained_node_is_given_no_work),
     ("what ends on a drained node can go back", what_ends_on_a_drained_node_can_go_back),
     ("a move has its place before it begins", a_move_has_its_place_before_it_begins),
@@ -396,6 +397,7 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
             && !was_on(before, path, &place.node)
             && is_drained(before, &place.node)
             && is_drained(after, &place.node)
+            && !super::homes::is_pinned(after, path, &place.node)
             && !has_to_be_beside(before, after, path, &place.node)
         {
             return Err(format!("{path} has a place on {}, which is drained", place.node));
@@ -405,7 +407,10 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
         if !is_new || !is_drained(before, &run.node) || !is_drained(after, &run.node) {
             continue;
         }
-        if !was_on(before, path, &run.node) && !has_to_be_beside(before, after, path, &run.node) {
+        if !was_on(before, path, &run.node)
+            && !super::homes::is_pinned(after, path, &run.node)
+            && !has_to_be_beside(before, after, path, &run.node)
+        {
             return Err(format!("{path} was placed on {}, which is drained", run.node));
         }
         // What is alone can tell by itself that it need not be there.

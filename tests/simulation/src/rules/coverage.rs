@@ -134,8 +134,8 @@ impl Coverage {
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));
         // So have templates.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildSpawned | EventKind::ChildGone));
-        // So have jobs.
-        let kinds = kinds.filter(|kind| !OF_JOBS.contains(kind));
+        // So have jobs, and children that stay.
+        let kinds = kinds.filter(|kind| !OF_JOBS.contains(kind) && **kind != EventKind::ChildRehomed);
         // Restores have their own sequences.
         let kinds = kinds.filter(|kind| **kind != EventKind::BackupRestored);
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));

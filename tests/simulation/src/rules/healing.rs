@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_protocol::deploy::{NewHome, PlannedChange};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::Change;
 use pando_protocol::view::{State, TreeRow, Verdict};
+use pando_supervision::check::colocated_by;
 use pando_supervision::{Command, report};
 
 use super::picture::picture;
@@ -25,6 +27,7 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         return Err("`status` and `tree` show different sums".into());
     }
     sim.jobs_succeed = true;
+    let roomy_one = roomy_one.filter(|_| tied(sim).is_empty());
     let nodes: Vec<NodeName> = sim.runners.keys().cloned().collect();
     for (nth, node) in nodes.iter().enumerate() {
         sim.end_ghosts(node)?;
@@ -44,6 +47,14 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         sim.step(Command::Write(undrain))?;
     }
     sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
+    // The operator may have tied colocated children to different nodes.
+    for path in tied(sim) {
+        if colocated_by(&sim.cluster, &path).is_some() {
+            let release = sim.write(u128::MAX, Change::Planned(PlannedChange::Rehome(path, NewHome::Any)));
+            sim.step(Command::Write(release))?;
+            sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
+        }
+    }
     // A child that is suspected of taking nodes down pauses for longer than any configured delay.
     if !sim.cluster.head.loss_watch.suspects.is_empty()
         && let Some(&(last, _)) = sim.cluster.timers.get_max()
@@ -60,6 +71,11 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
     }
     everything_runs_or_waits_for_an_operator(sim).map_err(|broken| format!("{broken}\n\n{}", picture(&sim.cluster)))
+}
+
+fn tied(sim: &Sim) -> Vec<Path> {
+    let has_home = |path: &&Path| sim.cluster.process(path).is_some_and(|process| process.home.is_some());
+    sim.cluster.members.keys().filter(has_home).cloned().collect()
 }
 
 /// What a waiting child asks an operator to end, because only that makes room for it. It is done: the word must be true.

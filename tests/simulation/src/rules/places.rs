@@ -70,7 +70,8 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
 
 /// Whether a child that ran on a drained node starts there again.
 fn goes_back(step: Step<'_>, path: &Path, run: &Run) -> bool {
-    let ran_there = step.before.run(path).is_some_and(|old| old.node == run.node);
+    let ran_there = step.before.run(path).is_some_and(|old| old.node == run.node)
+        || crate::invariants::homes::is_pinned(step.after, path, &run.node);
     let place = step.before.process(path).and_then(|process| process.reservation.as_ref());
     let is_drained = step.after.nodes.get(&run.node).is_some_and(|node| node.drained);
     is_drained && (ran_there || place.is_some_and(|place| place.node == run.node))
@@ -191,6 +192,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
     for (name, node) in &step.after.nodes {
         let could_go = node.current.is_some()
             && !node.drained
+            && process.may_run_on(name)
             && place.require.iter().all(|label| node.labels.contains(label))
             && node.can_enforce(process.spec.needed_abilities())
             && node.too_old_for(&process.spec).is_none()
@@ -229,6 +231,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
     node.current.is_some()
         && !node.drained
         && room
+        && process.may_run_on(name)
         && (!process.spec.on_every_node || path.name() == name.as_str())
         && process.spec.place.require.iter().all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
@@ -289,7 +292,12 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
         let has_labels = process.spec.place.require.iter().all(|label| node.labels.contains(label))
             && node.can_enforce(process.spec.needed_abilities())
             && node.too_old_for(&process.spec).is_none();
-        **name != run.node && node.current.is_some() && !node.drained && has_labels && had_room(node)
+        **name != run.node
+            && node.current.is_some()
+            && !node.drained
+            && has_labels
+            && process.may_run_on(name)
+            && had_room(node)
     });
     let is_over = step.after.process(path).is_some_and(|process| matches!(process.phase, ProcessPhase::Down(_)));
     match another {

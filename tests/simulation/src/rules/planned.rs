@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pando_protocol::deploy::{MoveGoal, PlannedChange};
+use pando_protocol::deploy::{MoveGoal, NewHome, PlannedChange};
 use pando_protocol::ids::Path;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
@@ -21,6 +21,48 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
         generator.rewrite = with_planned_work;
         generator.sim.announces_versions = true;
     })
+}
+
+/// The same, with children that stay on their nodes.
+pub fn run_with_homes(seed: u64, commands: usize) -> Result<Sim, String> {
+    run_with(seed, commands, |generator| {
+        generator.rewrite = with_homes;
+        generator.sim.announces_versions = true;
+    })
+}
+
+fn with_homes(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+    let tied = Vec::from_iter(
+        cluster.members.keys().filter(|path| cluster.process(path).is_some_and(|one| one.home.is_some())),
+    );
+    let nodes = Vec::from_iter(cluster.nodes.keys().cloned());
+    let rehome = |path: &Path, home| Change::Planned(PlannedChange::Rehome(path.clone(), home));
+    match (dice.below(16), dice.pick(&tied), dice.pick(&nodes).cloned()) {
+        (0, Some(path), _) => return rehome(path, NewHome::Any),
+        (1, Some(path), Some(node)) => return rehome(path, NewHome::Node(node)),
+        (2, _, Some(node)) => return Change::Planned(PlannedChange::ExpectReturn(node)),
+        _ => {}
+    }
+    match with_planned_work(dice, cluster, change) {
+        Change::Apply(mut spec) if !dice.once_in(5) => {
+            let valid = spec.clone();
+            spec.policies.update.values_mut().for_each(|policy| policy.extra = 0);
+            let_first_children_stay(&mut spec.root);
+            Change::Apply(if spec.check().is_ok() { spec } else { valid })
+        }
+        other => other,
+    }
+}
+
+fn let_first_children_stay(spec: &mut SupervisorSpec) {
+    for (position, child) in spec.children.iter_mut().enumerate() {
+        match &mut child.work {
+            Work::Supervisor(below) => let_first_children_stay(below),
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+                Arc::make_mut(process).place.stay = position == 0;
+            }
+        }
+    }
 }
 
 fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {

@@ -141,6 +141,9 @@ pub struct Process {
     /// Whether this is an extra worker that its pool has only during planned work, such as an update.
     #[serde(default, with = "added::SpareWorker")]
     pub is_spare: bool,
+    /// The node on which the process stays.
+    #[serde(default, with = "added::ChildHome")]
+    pub home: Option<Box<super::Home>>,
 }
 
 /// Slots on a node that are reserved for the next run of a child.

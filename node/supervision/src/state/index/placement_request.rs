@@ -178,8 +178,9 @@ impl Piece {
     /// The slots, labels and abilities that one node must have to run all processes among `paths` together.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
         let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
-        let mut abilities = NodeAbilities::default();
+        let (mut abilities, mut node) = (NodeAbilities::default(), node);
         for process in paths.into_iter().filter_map(|path| cluster.process(path)) {
+            node = node.or(process.only_node());
             labels.extend(&process.spec.place.require);
             feature = feature.max(codec::newest_demand(&process.spec));
             abilities = abilities.union(process.spec.needed_abilities());

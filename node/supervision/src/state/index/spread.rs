@@ -10,7 +10,7 @@ use pando_protocol::ids::{NodeName, Path};
 use crate::state::cluster::{Body, Cluster, Member, Node, Process, ProcessPhase, Run};
 use crate::state::turns::pool_of;
 use crate::state::working_state::WorkingState;
-use crate::versions::RULES_7;
+use crate::versions::{RULES_7, RULES_8};
 
 /// A supervisor and a spread key.
 type Siblings = (Path, String);
@@ -117,6 +117,7 @@ impl Cluster {
         let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
         let Spread { workers, worker_counts, .. } = &self.index.spread;
         let own = workers.get(path);
+        let spares = self.nodes_of_spares(path);
         let mut found = Vec::with_capacity(nodes.len());
         // `nodes` is mostly sorted by name. For each sorted stretch, walk through the sorted worker counts once, which
         // is much cheaper than a lookup for each node.
@@ -126,10 +127,24 @@ impl Cluster {
             for (name, _) in sorted {
                 while counts.next_if(|(node, _)| node < name).is_some() {}
                 let count = counts.next_if(|(node, _)| node == name).map_or(0, |(_, count)| count);
-                found.push(count - u32::from(own == Some(*name)));
+                found.push(count - u32::from(own == Some(*name)) - times(&spares, name));
             }
         }
         found
+    }
+
+    /// The node of each spare worker beside this regular one. Spares leave soon, so they must not displace it.
+    fn nodes_of_spares(&self, path: &Path) -> Vec<&NodeName> {
+        let is_spare = |path: &Path| self.member(path).is_some_and(Member::is_spare);
+        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_8) && !is_spare(path)) else {
+            return Vec::new();
+        };
+        let last_first = self.supervisor(pool).into_iter().flat_map(|pool| pool.children.iter().rev());
+        last_first
+            .map(|id| pool.child(id))
+            .take_while(is_spare)
+            .filter_map(|spare| self.index.spread.workers.get(&spare))
+            .collect()
     }
 
     /// The number of runs that are to move to a node and have no reservation there yet.
@@ -142,12 +157,14 @@ impl Cluster {
     pub(crate) fn siblings_near(&self, path: &Path, key: &str, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
         let Spread { children, counts, .. } = &self.index.spread;
         let own = children.get(path).map(|(_, node)| node);
+        let spares = self.nodes_of_spares(path);
         let mut by_value: BTreeMap<&str, u32> = BTreeMap::new();
         for (name, count) in
             path.parent().and_then(|parent| counts.get(&(parent, key.to_owned()))).into_iter().flatten()
         {
             let Some(node) = self.nodes.get(name) else { continue };
-            *by_value.entry(label_value(node, key)).or_default() += count - u32::from(own == Some(name));
+            *by_value.entry(label_value(node, key)).or_default() +=
+                (count - u32::from(own == Some(name))).saturating_sub(times(&spares, name));
         }
         nodes.iter().map(|(_, node)| by_value.get(label_value(node, key)).copied().unwrap_or(0)).collect()
     }
@@ -156,4 +173,8 @@ impl Cluster {
 /// The node's value of the label `key`. It is empty if the node lacks the label, so all such nodes count as one value.
 fn label_value<'a>(node: &'a Node, key: &str) -> &'a str {
     node.labels.iter().find(|label| label.key == key).map_or("", |label| &label.value)
+}
+
+fn times(nodes: &[&NodeName], name: &NodeName) -> u32 {
+    nodes.iter().filter(|node| **node == name).count() as u32
 }

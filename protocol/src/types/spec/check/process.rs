@@ -80,6 +80,21 @@ impl Check {
         self.ready(at, &spec.ready);
         self.health(at, spec);
         self.confinement(at, spec);
+        if spec.place.stay && spec.on_every_node {
+            self.refuse(at, "place.stay", "a child on every node never moves anyway: remove this key");
+        } else if spec.place.stay && spec.is_transitory() {
+            self.refuse(
+                at,
+                "place.stay",
+                "a spawned child or task gets a new folder for each run: use place.node instead",
+            );
+        }
+        if spec.place.node.is_some() && spec.on_every_node {
+            self.refuse(at, "place.node", "a child on every node cannot name one node: remove this key or count");
+        }
+        if spec.place.marker.is_some() {
+            self.refuse(at, "place", "only the cluster sets the marker of a folder: leave it out");
+        }
         if spec.place.spread.as_ref().is_some_and(|key| !Label::is_key(key)) {
             self.refuse(at, "place.spread", "not the key of a label: of the label zone=a, the key is zone");
         }

@@ -1,0 +1,30 @@
+//! The children that cannot leave a node, for drains and upgrades.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::added;
+use pando_protocol::deploy::MoveGoal;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::message::Freshness;
+
+use crate::connection::Connection;
+use crate::exit::Failure;
+
+/// The runs that stay on a node. A cluster with older rules knows none.
+pub async fn staying_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
+    if connection.cluster(Freshness::Stale).await?.value.rules < Some(added::HOMES.since) {
+        return Ok(BTreeSet::new());
+    }
+    let runs = connection.moves(MoveGoal::Staying(node.clone())).await?;
+    Ok(runs.value.into_iter().filter(|_| runs.view.confirmed).map(|run| run.path).collect())
+}
+
+/// Names the first twenty paths.
+pub fn names<'p>(paths: impl IntoIterator<Item = &'p Path>) -> String {
+    let mut paths = paths.into_iter().map(Path::as_str);
+    let first = Vec::from_iter(paths.by_ref().take(20)).join(", ");
+    match paths.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}

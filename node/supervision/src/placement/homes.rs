@@ -1,0 +1,168 @@
+//! Ties a child with `place.stay` to the node on which it first runs. See `docs/data.md`.
+//!
+//! The tie begins with the assignment, because a node may be lost before it reports the start.
+
+use std::collections::BTreeMap;
+
+use pando_protocol::cause::ExitHow;
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{Pool, TreeSpec, Work};
+
+use crate::state::agenda::FollowUp;
+use crate::state::cluster::{Cluster, Home, HomeFolder, Process, Run, Stage, Tie};
+use crate::state::intensity::pseudo_random;
+use crate::state::run_end::{MAX_WHY, RunEnd};
+use crate::state::subtree::{entries_within, name_below};
+use crate::state::text::clipped;
+use crate::state::transition::Transition;
+
+impl Transition<'_> {
+    /// Ties a child to whatever its folder on this node holds.
+    pub fn set_home(&mut self, path: &Path, node: NodeName, is_tentative: bool) {
+        let marker = pseudo_random(path, self.wall().rotate_left(24) ^ self.cluster.head.next_incarnation);
+        self.tie(path, node, Tie::Folder(HomeFolder { marker, marked_by: None, is_tentative, mismatch: None }));
+    }
+
+    pub fn tie(&mut self, path: &Path, node: NodeName, tie: Tie) {
+        if self.process(path).reservation.as_ref().is_some_and(|place| place.node != node) {
+            self.release_reservation(path);
+        }
+        self.process(path).home = Some(Box::new(Home { node, tie }));
+    }
+
+    pub fn untie(&mut self, path: &Path) {
+        self.process(path).home = None;
+        self.agenda.add(FollowUp::OfferFreeSlots);
+    }
+
+    /// Call this when a child gets a new run.
+    pub(super) fn home_assigned(&mut self, path: &Path, node: &NodeName, session: SessionId) {
+        let process = self.process(path);
+        process.home.take_if(|home| matches!(home.tie, Tie::Upgrade(old) if old != session));
+        if process.spec.place.stay && process.home_folder().is_none() {
+            self.set_home(path, node.clone(), true);
+        }
+    }
+
+    /// Call this when a run has started. A run that is being stopped may have got another marker, or none.
+    pub fn home_started(&mut self, path: &Path, run: &Run) {
+        let process = self.process(path);
+        if process.spec.place.stay
+            && run.stopping.is_none()
+            && let Some(folder) = process.home_folder_mut()
+        {
+            folder.marked_by.get_or_insert(run.incarnation);
+            folder.is_tentative = false;
+        }
+    }
+
+    /// Records what the node has found instead of the marker for a run that waits to start.
+    pub fn folder_checked(&mut self, path: &Path, run: &Run, mismatch: Option<&str>) {
+        if run.stage == Stage::Assigned
+            && let Some(folder) = self.process(path).home_folder_mut()
+        {
+            folder.mismatch = mismatch.map(|why| clipped(why, MAX_WHY).into());
+        }
+    }
+
+    /// Call this when a run has ended.
+    pub fn home_left(&mut self, path: &Path, run: &Run, end: &RunEnd) {
+        let never_ran = match end {
+            RunEnd::NeverStarted => true,
+            RunEnd::Exited { exit, .. } => matches!(exit.how, ExitHow::StartFailed(_)),
+            RunEnd::Stopped { .. } | RunEnd::Lost { .. } => run.awaits_dependency(),
+        };
+        let Some(folder) = self.process(path).home_folder_mut() else { return };
+        folder.mismatch = None;
+        if (std::mem::take(&mut folder.is_tentative) && never_ran) || !should_stay(&self.cluster, path) {
+            self.untie(path);
+        }
+    }
+
+    /// Call this before a new spec takes effect. A child to which it gives `place.stay` stays where it has last run.
+    pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec) {
+        let paths = Vec::from_iter(staying(spec).flat_map(|(top, _)| self.cluster.walk(&top)));
+        for path in paths {
+            let is_new = |process: &Process| !process.spec.place.stay && process.home_folder().is_none();
+            if self.cluster.process(&path).is_some_and(is_new)
+                && let Some(node) = last_node(&self.cluster, &path)
+            {
+                self.set_home(&path, node.clone(), false);
+            }
+        }
+    }
+
+    /// Frees the children of a tree from which a new spec has taken `place.stay`.
+    pub fn untie_those_that_may_move(&mut self, root: &Path) {
+        let tied = entries_within(&self.cluster.members, root)
+            .filter(|(_, member)| member.process().and_then(Process::home_folder).is_some());
+        for path in Vec::from_iter(tied.map(|(path, _)| path.clone())) {
+            if !should_stay(&self.cluster, &path) {
+                self.untie(&path);
+            }
+        }
+    }
+}
+
+/// Refuses a spec that keeps `place.stay`, but would part a child from its folder.
+pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
+    let mut shared_nodes = BTreeMap::new();
+    for (top, work) in staying(spec) {
+        let (Work::Process(new) | Work::Pool(Pool { process: new, .. })) = work else { continue };
+        let colocated = colocated_in(spec, &top);
+        for path in cluster.walk(&top) {
+            let Some((old, node)) = cluster.process(&path).zip(last_node(cluster, &path)) else { continue };
+            let has_labels = cluster.nodes.get(node).is_none_or(|known| new.place.require.is_subset(&known.labels));
+            let is_allowed = has_labels && new.place.node.as_ref().is_none_or(|named| named == node);
+            let why = if old.home_folder().is_some() && matches!(work, Work::Pool(_)) == (path == top) {
+                format!(
+                    "stays with its folder on {node}, and would get an empty one if count is added or removed: give the new child another id"
+                )
+            } else if !is_allowed && old.spec.place != new.place && cluster.run(&path).is_some() {
+                format!(
+                    "stays on {node}, which its new place excludes: to move it, stop it, copy its folder, apply the spec and run `pando rehome {path} --to NODE`"
+                )
+            } else if let Some(by) = &colocated
+                && let home = old.only_node().unwrap_or(node)
+                && *shared_nodes.entry(by.clone()).or_insert(home) != home
+            {
+                format!("stays on {home}, but another child of {by} stays elsewhere: set colocate = false there")
+            } else {
+                continue;
+            };
+            return Err(Rejection::WrongState { path, why });
+        }
+    }
+    Ok(())
+}
+
+/// The outermost supervisor above `path` that has `colocate` in this spec.
+fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
+    let (mut at, mut supervisor) = (Path::root(&spec.name), &spec.root);
+    while !supervisor.colocate {
+        let name = name_below(path, &at).filter(|_| at.depth() + 1 < path.depth())?;
+        let child = supervisor.children.iter().find(|child| child.id.as_str() == name)?;
+        let Work::Supervisor(below) = &child.work else { return None };
+        (at, supervisor) = (at.child(&child.id), below);
+    }
+    Some(at)
+}
+
+/// The node of the current run, or else that of the last one.
+pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
+    cluster.run(path).map(|run| &run.node).or_else(|| cluster.member(path)?.last_cause()?.innermost()?.node.as_ref())
+}
+
+/// During a rolling update, a child stays if either its old or its new spec says so.
+fn should_stay(cluster: &Cluster, path: &Path) -> bool {
+    let present = cluster.process(path).map(|process| &process.spec);
+    present.into_iter().chain(cluster.wanted_spec(path)).any(|spec| spec.place.stay)
+}
+
+fn staying(spec: &TreeSpec) -> impl Iterator<Item = (Path, &Work)> {
+    let all = spec.children().into_iter().map(|(path, child)| (path, &child.work));
+    all.filter(
+        |(_, work)| matches!(work, Work::Process(process) | Work::Pool(Pool { process, .. }) if process.place.stay),
+    )
+}

@@ -1,0 +1,42 @@
+//! A child that stays with its folder, on real nodes.
+
+use std::fs;
+
+use pando_tests::cluster::{Cluster, Options};
+
+use super::health_checks::shows;
+use super::{apply_with_mailboxes, pando, spec_file};
+
+const SPEC: &str = "name = 't'\n[[children]]\nid = 'db'\nplace = { stay = true, prefer = ['host=n2'] }
+command = ['sh', '-c', 'echo >> rows; echo $(wc -l < rows) rows in run $PANDO_INCARNATION; exec sleep infinity']";
+
+#[tokio::test]
+async fn a_child_survives_a_reboot_of_its_drained_node_and_never_starts_in_a_wrong_folder() {
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    spec_file(&cluster, "t.toml", SPEC);
+    apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+    shows(&cluster, "logs t/db", "1 rows").await;
+    assert_eq!(pando(&cluster, "run --node n2 -- printenv PANDO_NODE").with_code(0).stdout, "n2\n");
+    assert!(pando(&cluster, "node drain n2").with_code(1).stderr.contains("keep running: /t/db"));
+    pando(&cluster, "node drain n2 --allow-staying").with_code(0);
+
+    cluster.node("n2").terminate();
+    cluster.has_problem("node_down", "/t/db").await;
+    cluster.node("n2").wait_for_guard();
+    let (folder, saved) = (cluster.node("n2").data().join("work/t/db"), cluster.folder().join("saved"));
+    fs::rename(&folder, &saved).unwrap();
+    cluster.node("n2").start();
+    cluster.has_problem("data_missing", "is missing").await;
+    fs::rename(&saved, &folder).unwrap();
+    shows(&cluster, "logs t/db", "2 rows").await;
+
+    fs::write(folder.join(".pando-home"), "7").unwrap();
+    pando(&cluster, "restart t/db").with_code(0);
+    shows(&cluster, "explain t/db", "belongs to another folder").await;
+    pando(&cluster, "rehome t/db --accept").with_code(0);
+    shows(&cluster, "logs t/db", "3 rows").await;
+    for command in ["stop t/db --wait", "rehome t/db --release", "start t/db --wait"] {
+        pando(&cluster, command).with_code(0);
+    }
+    assert_eq!(cluster.home("/t/db").await, "n1");
+}

@@ -1,0 +1,207 @@
+//! Children that only one node may run.
+
+use pando_protocol::cause::ExitHow;
+use pando_protocol::deploy::{MoveGoal, NewHome, PlannedChange};
+use pando_protocol::message::Change;
+use pando_protocol::spec::{FolderMarker, TreeSpec};
+use pando_simulation::rules::replay::restore;
+use pando_simulation::rules::specs::{ms, path, written};
+use pando_simulation::rules::world::World;
+use pando_supervision::nodes::desired::{Assignment, assignment};
+use pando_supervision::placement::balance;
+use pando_supervision::report;
+
+const DB: &str = "/t/db";
+const STAY: &str = "place.stay = true";
+
+fn spec(keys: &str) -> TreeSpec {
+    written("name = 't'", &[("db", keys)])
+}
+
+fn nodes() -> World {
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    ["n1", "n2", "n3"].into_iter().for_each(|node| world.join(node, 10, &[&format!("host={node}")]));
+    world
+}
+
+fn with(spec: &TreeSpec) -> World {
+    let mut world = nodes();
+    world.apply(spec);
+    world
+}
+
+fn change(world: &mut World, change: Change) -> Result<(), String> {
+    world.change(change).map_err(|refusal| refusal.to_string())?;
+    world.advance(ms(5_000));
+    Ok(())
+}
+
+fn drain(world: &mut World, node: &str) {
+    change(world, Change::Drain(node.parse().unwrap())).unwrap();
+}
+
+fn rehome(world: &mut World, to: NewHome) -> Result<(), String> {
+    change(world, Change::Planned(PlannedChange::Rehome(path(DB), to)))
+}
+
+/// The node of a child after a while, or an empty text.
+fn node_of(world: &mut World, child: &str) -> String {
+    world.advance(ms(60_000));
+    assert!(restore(&world.sim.cluster).unwrap() == world.sim.cluster);
+    world.node_of(child).unwrap_or_default()
+}
+
+fn marker(world: &World) -> FolderMarker {
+    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(DB)) else { panic!("it has no run") };
+    wanted.spec.place.marker.unwrap()
+}
+
+#[test]
+fn a_child_that_stays_waits_for_its_node_and_must_find_its_marker() {
+    for keys in ["", "on_disconnect = 'keep'", "on_disconnect = 'continue'", "update = {}"] {
+        let mut world = with(&spec(&format!("{STAY}\n{keys}")));
+        let FolderMarker::Write(number) = marker(&world) else { panic!("there is no marker yet") };
+        world.apply(&spec(&format!("{STAY}\n{keys}\nenv.V = 2\nplace.prefer = ['host=n2']")));
+        world.restart("/t");
+        assert_eq!(node_of(&mut world, DB), "n1");
+        assert_eq!(balance::moves(&world.sim.cluster, &MoveGoal::Rebalance(None)), []);
+        for go in [World::lose, World::leave] {
+            go(&mut world, "n1");
+            assert_eq!(node_of(&mut world, DB), "");
+            assert_eq!(world.row(DB).waiting.unwrap(), "it stays on n1, which is down");
+            world.rejoin("n1");
+            assert_eq!((node_of(&mut world, DB).as_str(), marker(&world)), ("n1", FolderMarker::Expect(number)));
+        }
+    }
+}
+
+#[test]
+fn each_worker_of_a_pool_has_its_own_node() {
+    let mut world = with(&spec("count = 3\nplace.stay = true"));
+    ["n1", "n2", "n3"].into_iter().for_each(|node| world.lose(node));
+    ["n3", "n2"].into_iter().for_each(|node| world.rejoin(node));
+    assert_eq!(["/t/db/0", "/t/db/1", "/t/db/2"].map(|worker| node_of(&mut world, worker)), ["", "n2", "n3"]);
+}
+
+#[test]
+fn the_key_ties_an_existing_child_to_its_last_node_until_it_is_removed() {
+    for is_stopped in [false, true] {
+        let mut world = with(&spec("place.node = 'n3'"));
+        if is_stopped {
+            world.stop(DB);
+        }
+        world.apply(&spec(STAY));
+        world.start(DB);
+        world.restart("/t");
+        assert_eq!(node_of(&mut world, DB), "n3");
+        assert!(matches!(marker(&world), FolderMarker::Expect(_)));
+        for keys in ["place.node = 'n1'", "place.require = ['host=n1']", "count = 2"] {
+            let refusal = change(&mut world, Change::Apply(spec(&format!("{STAY}\n{keys}")))).unwrap_err();
+            assert!(refusal.contains("on n3"), "{refusal}");
+        }
+        world.apply(&spec("place.node = 'n2'"));
+        assert_eq!(node_of(&mut world, DB), "n2");
+    }
+}
+
+#[test]
+fn only_a_first_run_that_certainly_never_started_leaves_no_tie() {
+    for is_lost in [false, true] {
+        let mut world = nodes();
+        world.change(Change::Apply(spec(STAY))).unwrap();
+        if is_lost {
+            world.lose("n1");
+        } else {
+            world.sim.act(&"n1".parse().unwrap()).unwrap();
+            world.exit(DB, ExitHow::StartFailed("no such program".into()), None);
+        }
+        assert_eq!(node_of(&mut world, DB), if is_lost { "" } else { "n2" });
+    }
+}
+
+#[test]
+fn only_an_operator_gives_it_another_node() {
+    let mut world = with(&spec(STAY));
+    let first = marker(&world);
+    assert!(rehome(&mut world, NewHome::Any).unwrap_err().contains("pando stop"));
+    world.lose("n1");
+    change(&mut world, Change::RemoveNode("n1".parse().unwrap())).unwrap();
+    assert_eq!(world.row(DB).waiting.unwrap(), "it stays on n1, which is not a node of this cluster");
+    assert!(rehome(&mut world, NewHome::Same).is_err());
+    rehome(&mut world, NewHome::Node("n3".parse().unwrap())).unwrap();
+    assert!(node_of(&mut world, DB) == "n3" && marker(&world) != first);
+    world.lose("n3");
+    rehome(&mut world, NewHome::Any).unwrap();
+    assert_eq!(node_of(&mut world, DB), "n2");
+}
+
+#[test]
+fn pinned_children_and_their_group_start_again_on_their_drained_node() {
+    for keys in [STAY, "place.node = 'n1'", "place.require = ['host=n1']"] {
+        for root in ["", "colocate = true", "strategy = 'one_for_all'"] {
+            let mut world =
+                with(&written(&format!("name = 't'\n{root}"), &[("app", "place.prefer = ['host=n1']"), ("db", keys)]));
+            drain(&mut world, "n1");
+            let staying = report::staying_runs(&world.sim.cluster, &"n1".parse().unwrap());
+            assert_eq!(staying.len(), if root.is_empty() { 1 } else { 2 });
+            world.leave("n1");
+            world.rejoin("n1");
+            assert_eq!(node_of(&mut world, DB), "n1", "{keys} {root}");
+            world.stop("/t");
+            world.start("/t");
+            assert_eq!(node_of(&mut world, DB), "n1", "{keys} {root}");
+            assert!(world.is_ready("/t/app"));
+        }
+    }
+}
+
+#[test]
+fn a_kept_child_waits_for_an_upgrade_unless_its_node_is_drained() {
+    for returns in [true, false] {
+        let mut world = with(&spec("on_disconnect = 'keep'"));
+        change(&mut world, Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap()))).unwrap();
+        world.leave("n1");
+        assert_eq!(node_of(&mut world, DB), "");
+        if returns {
+            world.rejoin("n1");
+            assert_eq!(node_of(&mut world, DB), "n1");
+            world.lose("n1");
+        } else {
+            drain(&mut world, "n1");
+        }
+        assert_eq!(node_of(&mut world, DB), "n2");
+    }
+}
+
+#[test]
+fn a_spare_does_not_push_two_workers_onto_one_node() {
+    for keys in ["", "place.spread = 'host'"] {
+        let mut world = with(&spec(&format!("count = 2\nupdate.extra = 1\n{keys}")));
+        drain(&mut world, "n2");
+        assert_eq!(["/t/db/0", "/t/db/1"].map(|worker| node_of(&mut world, worker)), ["n1", "n3"]);
+    }
+}
+
+#[test]
+fn a_failed_migration_does_not_keep_a_spare_from_covering_a_drain() {
+    let release = |version: u32| {
+        written(
+            &format!("name = 't'\nenv.V = {version}"),
+            &[("job", "job = true"), ("web", "count = 1\nafter = 'job'\nupdate.extra = 1")],
+        )
+    };
+    let mut world = with(&release(1));
+    for (code, version) in [(0, 2), (1, 3)] {
+        world.crash("/t/job", code);
+        let node = node_of(&mut world, "/t/web/0");
+        if code == 1 {
+            drain(&mut world, &node);
+            assert!(node_of(&mut world, "/t/web/0") != node && world.is_ready("/t/web/0"));
+        }
+        world.apply(&release(version));
+    }
+    world.crash("/t/job", 0);
+    assert_eq!(node_of(&mut world, "/t/web/1"), "");
+    assert_eq!(world.sim.cluster.process(&path("/t/web/0")).unwrap().spec.env["V"], "3");
+}
