@@ -138,7 +138,7 @@ fn only_an_operator_gives_it_another_node() {
 
 #[test]
 fn pinned_children_and_their_group_start_again_on_their_drained_node() {
-    for keys in [STAY, "place.node = 'n1'", "place.require = ['host=n1']"] {
+    for keys in ["place = { stay = true, prefer = ['host=n1'] }", "place.node = 'n1'", "place.require = ['host=n1']"] {
         for root in ["", "colocate = true", "strategy = 'one_for_all'"] {
             let mut world =
                 with(&written(&format!("name = 't'\n{root}"), &[("app", "place.prefer = ['host=n1']"), ("db", keys)]));

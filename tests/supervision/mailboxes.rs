@@ -456,7 +456,6 @@ fn what_was_not_looked_at_for_a_lower_limit_when_its_mailbox_was_closed_is_when_
 fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counted() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(200);
-        mailbox.max_bytes = 20_000;
     });
     story.send(1);
     for attempt in 1..=100 {
@@ -468,7 +467,10 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
         (20, &["failure 1: ", "failure 2: ", "failure 3: ", "failure 84:"].map(String::from)[..])
     );
     assert_eq!(story.mailbox().messages[1].failure_record.as_ref().map(|trouble| trouble.left_out), Some(80));
-    assert!(story.row().bytes < 30_000, "what is kept in a full mailbox is short: {}", story.row().bytes);
+    let mut full = story.clone();
+    full.set(|wanted| wanted.mailbox.max_bytes = 20_000);
+    full.say(1, Word::Failed { error: "x".repeat(3_000) });
+    assert!(full.attempts(1).len() == 1 && full.row().bytes < 3_000, "a full mailbox keeps one short record");
     story.say(1, Word::Rejected { error: "no".into() });
     for _ in 0..10 {
         story.change(Change::Redrive { from: at(), letters: Default::default(), rate: None }).expect("it lives again");

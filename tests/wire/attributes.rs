@@ -14,13 +14,15 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
     for folder in ["protocol/src", "node/supervision/src"] {
         // The types in these places only ever become JSON.
         let is_json = |file: &PathBuf| {
-            ["types/json.rs", "worker/child"].iter().any(|name| file.starts_with(root.join("protocol/src").join(name)))
+            ["types/json.rs", "worker/child", "worker/extensions.rs"]
+                .iter()
+                .any(|name| file.starts_with(root.join("protocol/src").join(name)))
         };
         for file in sources(&root.join(folder)).into_iter().filter(|file| !is_json(file)) {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
-            let text = ["failing", "watched", "culprits", "again_by_attempts", "expiring"]
+            let text = ["failing", "watched", "culprits", "again_by_attempts", "expiring", "by_missed"]
                 .iter()
                 .fold(text, |text, index| text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), ""));
             let text = text.replace("#[serde(skip)]\n    pub worker_index: WorkerIndex,", "");
@@ -29,6 +31,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
             // The same holds for scheduled messages and for keys.
             let text = text.replace("#[serde(skip)]\n    pub keys: Keys,", "");
+            let text = text.replace("#[serde(skip)]\n    pub ended_keys: OrdMap<", "");
             let text = text.replace("#[serde(skip)]\n    pub scheduled: ScheduledMail,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");

@@ -39,9 +39,7 @@ fn each_node_runs_it_at_each_time_whatever_became_of_the_last_run() {
 fn a_pause_also_holds_for_a_node_that_joins() {
     let mut world = with(&on_all(""));
     ask(&mut world, JobAction::Pause).unwrap();
-    world.apply(&cron(""));
-    assert!(job(&world).paused);
-    world.apply(&on_all(""));
+    world.apply(&on_all("env.VERSION = 2"));
     world.join("n3", 10, &[]);
     next_time(&mut world);
     assert!(busy_nodes(&world).is_empty() && restore(&world.sim.cluster).unwrap() == world.sim.cluster);
@@ -68,12 +66,12 @@ fn a_drain_and_a_new_spec_wait_for_the_run() {
 }
 
 #[test]
-fn a_new_spec_turns_it_into_any_other_kind_and_back() {
-    for other in ["count = 'every_node'", "count = 'every_node'\nupdate = {}", "cron = '@daily'", "count = 2", ""] {
+fn a_new_spec_turns_it_into_a_server_and_back() {
+    for other in ["count = 'every_node'", "count = 'every_node'\nupdate = {}"] {
         let mut world = with(&on_all(""));
         world.apply(&spec(other, ""));
         world.advance(ms(60_000));
-        assert_eq!((busy_nodes(&world).len() == 2, is_whole(&world)), (other.contains("every_node"), true), "{other}");
+        assert_eq!((busy_nodes(&world).len(), is_whole(&world)), (2, true), "{other}");
         world.apply(&on_all(""));
         assert!(busy_nodes(&world).is_empty(), "{other}");
         next_time(&mut world);

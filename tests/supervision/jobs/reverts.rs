@@ -8,7 +8,7 @@ fn release(version: u32) -> TreeSpec {
 }
 
 fn migrate(world: &mut World, code: u8) {
-    world.advance_to_run(JOB);
+    world.advance(ms(100));
     world.crash(JOB, code);
     world.settle();
 }
@@ -36,7 +36,7 @@ fn migrated(code_of_first: u8) -> World {
 #[test]
 fn an_automatic_revert_brings_the_old_servers_back() {
     let mut world = migrated(0);
-    for _ in 0..3 {
+    for _ in 0..10 {
         if world.run(JOB).is_none() {
             world.advance_to_run("/t/web/0");
             world.crash("/t/web/0", 1);

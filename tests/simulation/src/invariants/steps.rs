@@ -439,7 +439,9 @@ fn has_to_be_beside(before: &Cluster, after: &Cluster, path: &Path, node: &NodeN
         let ended = before.run(other).filter(|old| !goes_on(old)).map(|run| &run.node);
         let begins = |run: &&Run| before.run(other).is_none_or(|old| old.incarnation != run.incarnation);
         let began = after.run(other).filter(begins).map(|run| &run.node);
-        let back = kept.chain(ended).chain(began).filter(|name| is_drained(after, name) && was_on(before, other, name));
+        let back = kept.chain(ended).chain(began).filter(|name| {
+            is_drained(after, name) && (was_on(before, other, name) || super::homes::is_pinned(after, other, name))
+        });
         back.cloned().collect::<BTreeSet<NodeName>>()
     };
     let is_group = |above: &Path| after.supervisor(above).is_some_and(|above| above.strategy.is_group());

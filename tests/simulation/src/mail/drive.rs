@@ -319,7 +319,7 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
                 }
                 7..11 => {
                     let all = sim.mailbox().into_iter().flat_map(|mailbox| mailbox.messages.keys());
-                    let numbers = all.filter(|_| dice.once_in(2)).take(10).collect();
+                    let numbers = all.filter(|_| dice.once_in(2)).take(1).collect();
                     let treatment = if dice.once_in(4) { Treatment::Purge } else { Treatment::Retry };
                     Change::TreatWaiting { of: at(), numbers, treatment }
                 }

@@ -47,6 +47,9 @@ impl Books {
                     self.note_setback(&held.worker, number);
                 }
                 self.charge(number, matches!(word, Word::Hung { .. }), now);
+                if matches!(word, Word::Hung { .. }) {
+                    self.entry(number).delay = Some((now + SECOND / 100, now + SECOND / 100));
+                }
                 self.reach("failed");
             }
             Word::Rejected { .. } => {
