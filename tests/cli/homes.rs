@@ -12,11 +12,14 @@ command = ['sh', '-c', 'echo >> rows; echo $(wc -l < rows) rows in run $PANDO_IN
 
 #[tokio::test]
 async fn a_child_survives_a_reboot_of_its_drained_node_and_never_starts_in_a_wrong_folder() {
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let own_flags = |name: &str| vec![format!("--label=host={name}")];
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, own_flags, ..Options::default() }).await;
+    // This also waits until the cluster knows that n2 is new enough.
+    assert_eq!(shows(&cluster, "run --node n2 -- printenv PANDO_NODE", "n").await, "n2\n");
     spec_file(&cluster, "t.toml", SPEC);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
     shows(&cluster, "logs t/db", "1 rows").await;
-    assert_eq!(pando(&cluster, "run --node n2 -- printenv PANDO_NODE").with_code(0).stdout, "n2\n");
+
     assert!(pando(&cluster, "node drain n2").with_code(1).stderr.contains("keep running: /t/db"));
     pando(&cluster, "node drain n2 --allow-staying").with_code(0);
 

@@ -1,7 +1,9 @@
 //! Nodes with little memory refuse what they cannot hold, and go on.
 
-use pando_tests::cluster::{Cluster, Options, said, sleepers};
+use pando_protocol::view::NodeState;
+use pando_tests::cluster::{Cluster, Options, SOON, said, sleepers};
 use pando_tests::overload::waiting;
+use pando_tests::wait::wait_until;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 /// Sends far more than the nodes can hold to a mailbox without a worker. Returns the refusal.
@@ -77,4 +79,35 @@ async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_
     let mut applied = (0..100).map(|tree| with_file(format!("name = 't{tree}'\n{children}"), &["apply"]));
     let (code, refusal) = applied.find(|(code, _)| *code != Some(0)).expect("90 MB of specs are too much");
     assert!(code == Some(4) && refusal.contains("node n1 has memory for"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine and 16 GiB of memory; `.ci/long load` runs it"]
+async fn a_backlog_of_two_gibibytes_costs_no_lease() {
+    let _alone = crate::MACHINE.lock().await;
+    let mut cluster = Cluster::with(Options { agents: 1, ..Options::shipped_timers() }).await;
+    cluster.make_leader("n1").await;
+    cluster.apply(&(waiting("t", 1) + "mailbox = { max_bytes = '3GiB', max_messages = 1000000 }\n")).await;
+    cluster.bring_up(&sleepers("name = 'ok'", &["a", "b", "c", "d"])).await;
+    std::fs::write(cluster.folder().join("lines"), format!("{}\n", "x".repeat(4_096)).repeat(16_384)).unwrap();
+    for _ in 0..32 {
+        cluster.done(&["send", "/t/pool", "--lines", "lines"]);
+    }
+    cluster.node("n4").set_flag("--join");
+    for node in ["n3", "n4"] {
+        cluster.node(node).terminate();
+        cluster.node(node).wait_for_guard();
+        cluster.node(node).start();
+        let is_up = async || cluster.node_rows().await.iter().all(|row| row.state == NodeState::Up);
+        wait_until("the node to return", SOON * 10, is_up, |is_up| *is_up).await;
+    }
+    cluster.done(&["cluster", "members", "add", "n4", cluster.address("n4")]);
+    let promote = async || said(&cluster.cli(&["cluster", "members", "promote", "n4"]));
+    wait_until("the new voter", SOON * 10, promote, |(code, _)| *code == Some(0)).await;
+    cluster.done(&["cluster", "snapshot", "save", "backup"]);
+    assert!(std::fs::metadata(cluster.folder().join("backup")).unwrap().len() > 2 << 30);
+    cluster.make_leader("n4").await;
+    assert_eq!(cluster.row("/t/pool").await.mailbox.unwrap().waiting, 32 * 16_384);
+    let losses = Vec::from_iter(cluster.events().await.into_iter().filter(|event| event.kind == "node_lost"));
+    assert!(losses.is_empty(), "{losses:#?}");
 }
