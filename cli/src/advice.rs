@@ -1,7 +1,29 @@
-//! Tells the author of a new tree what the default restart budgets do, because systemd and Compose behave differently.
+//! Tells the author of a tree about defaults in which Pando differs from systemd and Compose.
 
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{ChildSpec, Intensity, Pool, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{ChildSpec, Intensity, OnDisconnect, Pool, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec_file::SpecSources;
+
+use crate::stderr;
+
+/// Advises `place.stay` for each child that seems to keep data on its node.
+pub fn hint_at_staying(sources: &SpecSources) {
+    let volumes = sources.declared_volumes();
+    for (path, child) in sources.bundle.spec.children() {
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else { continue };
+        let may_leave_data = spec.on_demand.is_none();
+        let sign = match volumes.get(&path) {
+            _ if !may_leave_data => continue,
+            Some(volume) => format!("an image with the volume {volume:?}"),
+            None if spec.on_disconnect == OnDisconnect::Keep => "on_disconnect = \"keep\"".into(),
+            None => continue,
+        };
+        stderr::eprint_message(format_args!(
+            "pando: hint: {path} has {sign}, but it may start on another node without its data: to keep it on its \
+             node, set place.stay = true"
+        ));
+    }
+}
 
 /// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
 /// changes any budget gets none, because its author knows about budgets.

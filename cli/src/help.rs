@@ -10,13 +10,13 @@ const GROUPS: [(&str, &[&str]); 8] = [
         &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard", "alert"],
     ),
     ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine"]),
-    ("Run work on request", &["run", "job", "spawn", "despawn"]),
+    ("Run work on request", &["run", "exec", "job", "spawn", "despawn"]),
     ("Work with messages", &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"]),
     ("Manage the cluster", &["setup", "node", "rebalance", "cluster", "certs", "token"]),
     ("Get help", &["completions", "man"]),
 ];
 
-const EXAMPLES: [(&str, &[&str]); 23] = [
+const EXAMPLES: [(&str, &[&str]); 24] = [
     ("dev", &["--nodes 3"]),
     ("setup", &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"]),
     ("apply", &["shop.toml --wait"]),
@@ -33,6 +33,7 @@ const EXAMPLES: [(&str, &[&str]); 23] = [
     ("restart", &["/shop/web"]),
     ("scale", &["/shop/orders 8"]),
     ("run", &["-- uname -a"]),
+    ("exec", &["/shop/web -- sh"]),
     ("send", &["/shop/orders hello", "/shop/orders --lines orders.jsonl"]),
     ("ask", &["/shop/orders hello"]),
     ("mailbox", &["/shop/orders", "pause /shop/orders"]),

@@ -5,7 +5,7 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::added::DEPLOYING;
+use pando_protocol::added::{DEPLOYING, IMAGE_SIGNALS};
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::on_demand::assignments;
@@ -47,7 +47,9 @@ impl SpecInput {
             stderr::eprint_lines(&format!("{:#}", anyhow::Error::new(error)));
             Failure::already_reported(Code::Usage)
         })?;
-        for warning in sources.bundle.warnings().iter().map(sentences::warning) {
+        let of_files =
+            sources.check_own_files().map_err(|mistake| Failure::usage(anyhow!(sentences::warning(&mistake))))?;
+        for warning in sources.bundle.warnings().iter().chain(&of_files).map(sentences::warning) {
             stderr::eprint_message(format_args!("pando: warning: {warning}"));
         }
         Ok(sources)
@@ -64,8 +66,16 @@ pub fn hint_at_edition(sources: &SpecSources) {
     }
 }
 
-/// Leaves out the empty folders of small entries if the cluster cannot take them, so that such a spec still applies.
+/// Leaves out empty folders and an explicit SIGTERM if the cluster cannot take them, so that such a spec still applies.
 pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
+    if sources.stops_image_with_sigterm()
+        && connection.cluster(Freshness::Stale).await?.value.rules < Some(IMAGE_SIGNALS.since)
+    {
+        sources.leave_out_explicit_sigterm();
+        stderr::eprint_message(
+            "pando: warning: an image's stop signal may win over SIGTERM: apply again after the upgrade",
+        );
+    }
     if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
         sources.leave_out_empty_folders();
         stderr::eprint_message(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));

@@ -27,10 +27,13 @@ pub(crate) mod cron;
 mod document;
 mod duration;
 mod foreign_keys;
+#[cfg(feature = "json")]
+mod images;
 mod invisible;
 mod json;
 mod keys;
 mod mistake;
+mod own_files;
 mod packing;
 mod places;
 mod scan;

@@ -57,4 +57,5 @@ pub mod task_streams;
 pub mod timestamp;
 pub mod token;
 pub mod trouble;
+pub mod variable_file;
 pub mod view;

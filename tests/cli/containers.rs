@@ -9,6 +9,7 @@ use pando_tests::wait::wait_until;
 use pando_tests::{beats, needs};
 use rustix::process::Signal;
 
+use super::exec::{exec, start, use_terminal};
 use super::health_checks::shows;
 use super::{one_node, pando, spec_file};
 
@@ -22,13 +23,19 @@ fn can_run() -> bool {
 
 /// Writes the image, the script that it runs, and `t.toml`.
 fn prepare(cluster: &Cluster, script: &str, keys: &str) {
+    prepare_with(cluster, "", script, keys);
+}
+
+/// `config` replaces the settings of the image, unless it is empty.
+fn prepare_with(cluster: &Cluster, config: &str, script: &str, keys: &str) {
     let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let (mut shell, shared) = (Command::new("sh"), cluster.folder().join("shared"));
-    fs::create_dir(&shared).and_then(|()| fs::set_permissions(&shared, fs::Permissions::from_mode(0o777))).unwrap();
+    fs::create_dir_all(&shared).and_then(|()| fs::set_permissions(&shared, fs::Permissions::from_mode(0o777))).unwrap();
     assert!(
         shell
             .args(["-c", include_str!("../cgroups/make-image")])
             .env("ARCH", arch)
+            .env("CONFIG", config)
             .current_dir(cluster.folder())
             .status()
             .unwrap()
@@ -58,6 +65,93 @@ async fn a_container_gets_the_settings_of_its_image_and_of_its_spec() {
     fs::remove_dir(cluster.folder().join("shared")).unwrap();
     pando(&cluster, "start t/a").with_code(0);
     shows(&cluster, "history t/a", "the container cannot start: cannot mount").await;
+}
+
+fn edit_spec(cluster: &Cluster, old: &str, new: &str) {
+    spec_file(cluster, "t.toml", &fs::read_to_string(cluster.folder().join("t.toml")).unwrap().replace(old, new));
+}
+
+#[tokio::test]
+async fn a_program_that_cannot_be_executed_is_a_failed_start() {
+    if !can_run() {
+        return;
+    }
+    let cluster = one_node().await;
+    prepare(&cluster, "#!/no/interpreter\n", "restart = 'temporary'\ncommand = ['/gunicron']");
+    fs::set_permissions(cluster.folder().join("main.sh"), fs::Permissions::from_mode(0o755)).unwrap();
+    for why in ["exec: \"/gunicron\"", "its program is not for this machine, or the image lacks the interpreter"] {
+        pando(&cluster, "apply t.toml --wait").with_code(1);
+        shows(&cluster, "history t/a", &format!("the container cannot start: {why}")).await;
+        edit_spec(&cluster, "/gunicron", "/pando/main.sh");
+    }
+}
+
+#[tokio::test]
+async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
+    if !can_run() {
+        return;
+    }
+    let cluster = start(0).await;
+    let seed = cluster.folder().join("image/layer/var/data");
+    fs::create_dir_all(&seed).and_then(|()| fs::write(seed.join("rows"), "seed\n")).unwrap();
+    std::os::unix::fs::chown(seed.join("rows"), Some(77), None).unwrap();
+    let config = r#""Entrypoint": ["sh", "/entry.sh"], "Cmd": ["old"], "Env": ["A=a b"],
+        "StopSignal": "SIGWINCH", "Volumes": {"/var/data/": {}}"#;
+    let script = "for name in WINCH TERM; do trap \"echo got $name; exit\" $name; done\n\
+                  echo $1 >>/var/data/rows\ntouch /up\nsleep 999 & wait";
+    prepare_with(
+        &cluster,
+        config,
+        script,
+        "args = ['$A:$PORT']\nport = 81\nexpand_env = true\nready.exec = ['test', '-e', '/up']",
+    );
+    edit_spec(&cluster, "mounts = [", "mounts = ['./main.sh:/entry.sh:ro', ");
+    assert!(pando(&cluster, "apply t.toml --wait").with_code(0).stderr.contains("place.stay = true"));
+
+    edit_spec(&cluster, "port = 81", "port = 82\nstop_signal = 'TERM'");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    shows(&cluster, "logs t/a", "got WINCH").await;
+    let rows = exec(&cluster, "cat /var/data/rows; stat -c %u /var/data/rows").with_code(0);
+    assert_eq!((rows.stdout.as_str(), rows.stderr.as_str()), ("seed\na b:81\na b:82\n77\n", ""));
+    use_terminal(&cluster);
+
+    exec(&cluster, "cd /pando/.volumes/var && mv data moved && ln -s moved data").with_code(0);
+    pando(&cluster, "restart t/a").with_code(0);
+    shows(&cluster, "logs t/a", "got TERM").await;
+    shows(&cluster, "history t/a", "its path has a symbolic link").await;
+}
+
+#[tokio::test]
+async fn a_user_without_an_account_has_group_0_and_may_bind_low_ports() {
+    if !can_run() {
+        return;
+    }
+    let cluster = one_node().await;
+    let config = r#""User": "1001", "Entrypoint": [""], "Cmd": ["sh", "/pando/main.sh"]"#;
+    prepare_with(&cluster, config, "echo $(id -u):$(id -g) $(grep CapEff /proc/self/status)", "restart = 'temporary'");
+    pando(&cluster, "apply t.toml").with_code(0);
+    shows(&cluster, "logs t/a", "1001:0 CapEff: 0000000000000400").await;
+}
+
+#[tokio::test]
+async fn a_killed_container_leaves_no_record() {
+    if !can_run() {
+        return;
+    }
+    let cluster = one_node().await;
+    prepare(&cluster, "exec sleep 999", "shutdown = 'brutal_kill'");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    let folder = cluster.folder().to_str().unwrap();
+    let mut records = fs::read_dir("/run/pando-runc").unwrap().map(|entry| entry.unwrap().path());
+    let record = records
+        .find(|one| fs::read_to_string(one.join("state.json")).is_ok_and(|state| state.contains(folder)))
+        .unwrap();
+    let state: serde_json::Value = serde_json::from_slice(&fs::read(record.join("state.json")).unwrap()).unwrap();
+    pando(&cluster, "stop t/a").with_code(0);
+    shows(&cluster, "events", "/t/a ended").await;
+    let cgroups = state["cgroup_paths"].as_object().unwrap().values().map(|path| path.as_str().unwrap().into());
+    let left = Vec::from_iter([record].into_iter().chain(cgroups).filter(|path| path.exists()));
+    assert!(left.is_empty(), "{left:?}");
 }
 
 #[tokio::test]

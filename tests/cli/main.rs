@@ -16,6 +16,7 @@ mod deploying;
 mod dev;
 mod dns;
 mod edition_2;
+mod exec;
 mod exit_codes;
 mod failed_messages;
 mod from_child;

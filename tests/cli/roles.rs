@@ -39,7 +39,7 @@ const READING: [&str; 30] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 44] = [
+const CHANGING: [&str; 45] = [
     "certs revoke till",
     "apply t.toml",
     "delete t",
@@ -53,6 +53,7 @@ const CHANGING: [&str; 44] = [
     "spawn /t/fed a",
     "despawn /t/fed/a",
     "run -- true",
+    "exec /t/stay -- true",
     "reload /t/stay",
     "revert t",
     "job run /t/stay",

@@ -67,6 +67,8 @@ fn a_written_spec_is_read_as_the_same_spec() {
         "port = 80\nready = { http = '/up', headers = { Host = 'a' } }\nalive = { tcp = true, every = '3s' }",
         "max_children = 5\nparameters = ['user=nobody']",
         "mailbox = { prefetch = 3, max_attempts = 7 }\ncount = 4\non_exit = [{ code = 3, do = 'stop' }]",
+        "count = 2\nport = 65535\nsame_port = true\nexpand_env = true",
+        &format!("image = {{ {sum} }}\nargs = []\nmounts = ['./a/:/b', '.:/c']\nstop_signal = 'TERM'"),
         "cron = '@daily'\ntimeout = '1h'\nretries = 2",
         &format!("reload_signal = 'HUP'\nfiles = [{{ to = 'a', {sum}, reload = true }}]"),
         &format!("files = [{{ from = 'https://a.test/a.tgz', {sum}, unpack = true, headers = {{ A = 'b' }} }}]"),

@@ -1,6 +1,7 @@
 //! Spec files: what is read from them, and where each mistake is found.
 
 mod checks_and_limits;
+mod containers;
 mod deploying;
 mod editions;
 mod files;

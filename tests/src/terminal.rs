@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
@@ -73,6 +74,16 @@ impl Terminal {
     /// Where the terminal is gone.
     pub fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).expect("the keys arrive");
+    }
+
+    /// Tells the program that its window has another size.
+    ///
+    /// # Panics
+    /// If the terminal or the program is gone.
+    pub fn resize(&self, rows: u16, columns: u16) {
+        tcsetwinsize(&self.line, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
+            .expect("its size");
+        kill_process(Pid::from_child(&self.program), Signal::WINCH).expect("a program that runs");
     }
 
     /// What stands on the screen.

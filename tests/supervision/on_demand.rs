@@ -3,7 +3,7 @@
 use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
-use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec::{ExecTarget, TreeSpec, Work};
 use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::State;
 use pando_simulation::rules::on_demand::{despawn, spawn};
@@ -188,4 +188,32 @@ fn a_broken_update_costs_only_the_first_temporary_child() {
     world.advance(ms(60_000));
     assert_eq!((names(&world).as_str(), world.count(EventKind::UpdateHalted, "/t/s")), ("bc", 1));
     assert!(world.history("/t/s/b").is_empty());
+}
+
+#[test]
+fn a_task_like_a_child_gets_its_node_and_its_settings() {
+    let mut world = running("env.A = 'a'");
+    let exec = |name, child| {
+        let mut spec = task(name);
+        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+        let process = std::sync::Arc::make_mut(process);
+        (process.is_attached, process.exec) = (true, Some(ExecTarget::new(path(child), None).into()));
+        spec
+    };
+    let node = world.node_of("/t/s/b").unwrap();
+    for name in ["x", "y"] {
+        world.apply(&exec(name, "/t/s/b"));
+        assert_eq!(world.node_of(&format!("/{name}/task")).unwrap(), node);
+    }
+    let spec = &world.sim.cluster.process(&path("/x/task")).unwrap().spec;
+    assert_eq!(spec.env["A"], "a");
+    assert_eq!(spec.exec.as_ref().unwrap().folder_of_run, world.run("/t/s/b").map(|run| run.incarnation));
+    assert_eq!(world.count(EventKind::CommandExecuted, "/t/s/b"), 2);
+    world.change(Change::Drain(node.parse().unwrap())).unwrap();
+    world.advance(ms(5_000));
+    assert!(world.node_of("/x/task").is_none_or(|now| now == node));
+    world.stop("/t/s/a");
+    for refused in ["/t", "/t/none", "/t/s/a", "/x/task"] {
+        world.change(Change::Apply(exec("z", refused))).unwrap_err();
+    }
 }

@@ -7,7 +7,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{ChildSpec, Strategy, SupervisorSpec};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{nested, permanent, process, tree};
+use pando_simulation::rules::specs::{nested, permanent, process, tree, written};
 use pando_simulation::rules::world::World;
 use pando_supervision::EventKind;
 
@@ -243,4 +243,36 @@ fn after_all_nodes_were_stopped_children_are_spread_over_those_that_come_back_to
             nodes(&world, &children)
         );
     }
+}
+
+#[test]
+fn workers_with_the_same_port_never_share_a_node() {
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    let pool = |same| written("name = 't'", &[("p", &format!("count = 3\nport = 80\nsame_port = {same}"))]);
+    let nodes = |world: &mut World| {
+        world.advance(Duration::from_secs(30));
+        let mut nodes = Vec::from_iter((0..3).filter_map(|index| world.node_of(&format!("/t/p/{index}"))));
+        nodes.sort();
+        nodes.join(" ")
+    };
+    ["n1", "n2"].into_iter().for_each(|node| world.join(node, 10, &[]));
+    world.apply(&pool(false));
+    assert_eq!(nodes(&mut world), "n1 n1 n2");
+    world.apply(&pool(true));
+    assert_eq!(nodes(&mut world), "n1 n2");
+    let waits = (0..3).find_map(|index| world.row(&format!("/t/p/{index}")).waiting).unwrap();
+    assert!(waits.contains("on the same port"), "{waits}");
+    world.join("n3", 10, &[]);
+    world.restart("/t/p");
+    assert_eq!(nodes(&mut world), "n1 n2 n3");
+    world.change(Change::Drain("n1".parse().unwrap())).unwrap();
+    assert_eq!(nodes(&mut world), "n1 n2 n3");
+    world.join("n4", 10, &[]);
+    assert_eq!(nodes(&mut world), "n2 n3 n4");
+    world.lose("n2");
+    assert_eq!(nodes(&mut world), "n3 n4");
+    let running = (0..3).map(|index| format!("/t/p/{index}")).find(|worker| world.run(worker).is_some()).unwrap();
+    world.stop(&running);
+    assert_eq!(nodes(&mut world), "n3 n4");
 }

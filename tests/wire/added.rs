@@ -118,6 +118,8 @@ pub fn compare(golden: &mut Golden) {
         of_disks_and_problems(golden),
         of_retries_and_states(golden),
         of_missed_times(golden),
+        of_access(golden),
+        of_containers(golden),
     ]
     .concat();
     golden.bytes(
@@ -443,6 +445,44 @@ fn of_missed_times(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(505, |of: Schedule| of.is_paused, true),
         line(506, |of: ScheduleStep| of.later, Some(LaterTimes { count: 2, last: [300, 301] })),
         line(507, |of: JobState| of.first_time, 300),
+    ]
+}
+
+fn of_access(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::message::{Found, Query};
+    use pando_protocol::session::LeaderWord;
+    use pando_protocol::token::{ListedToken, TokenHash};
+
+    let node = || "n4".parse::<NodeName>().unwrap();
+    golden.values("RevokedNodes", &[LeaderWord::RevokedNodes { index: 300, until: [(node(), 400)].into() }]);
+    let listed = ListedToken::new(crate::samples::tokens::rows().remove(0), Some("ada".into()));
+    golden.values("ListedTokens", &[(Query::ListedTokens, Found::ListedTokens(vec![listed]))]);
+    vec![
+        line(520, |of: Head| of.token_creators, [(TokenHash([7; 32]), Arc::<str>::from("ada"))].into_iter().collect()),
+        line(521, |of: Head| of.revoked_nodes, [(node(), 300_u64)].into_iter().collect()),
+    ]
+}
+
+fn of_containers(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::package::{Image, Mount};
+    use pando_protocol::spec::ExecTarget;
+    use pando_protocol::task_streams::{StreamStep, TaskReply, WindowSize};
+    use pando_supervision::state::event_facts::EventFacts;
+
+    let size = WindowSize { rows: 24, columns: 300 };
+    let mut exec = ExecTarget::new("/t/a".parse().unwrap(), Some(size));
+    (exec.node, exec.folder_of_run) = ("n1".parse().ok(), Some(pando_protocol::ids::Incarnation(300)));
+    golden.values(
+        "Exec",
+        &[(StreamStep::Resize(size), TaskReply::Resized, EventFacts::CommandExecuted { program: "sh".into() })],
+    );
+    vec![
+        line(540, |of: Image| of.args, Some(vec!["-v".into()])),
+        line(541, |of: Mount| of.is_own, true),
+        line(542, |of: Image| of.stops_with_sigterm, true),
+        line(543, |of: ProcessSpec| of.same_port, true),
+        line(544, |of: ProcessSpec| of.expand_env, true),
+        line(545, |of: ProcessSpec| of.exec, Some(exec.into())),
     ]
 }
 

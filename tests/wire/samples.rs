@@ -15,7 +15,7 @@ pub mod schedules;
 mod sessions;
 mod specs;
 pub mod state;
-mod tokens;
+pub mod tokens;
 
 pub use elements::{Elements, variables};
 pub use entries::{batches, outcomes};

@@ -46,6 +46,7 @@ impl ApplyCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         hint_at_edition(&sources);
+        advice::hint_at_staying(&sources);
         with(target, async |connection| {
             fit_to_rules(connection, &mut sources).await?;
             if self.dry_run {

@@ -21,6 +21,7 @@ impl CheckCommand {
     pub fn run(self) -> Result<(), Failure> {
         let sources = self.input.read()?;
         hint_at_edition(&sources);
+        advice::hint_at_staying(&sources);
         let spec = sources.bundle.spec;
         for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
             stderr::eprint_message(format_args!("pando: warning: {text}"));

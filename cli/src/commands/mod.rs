@@ -14,6 +14,7 @@ pub mod despawn;
 pub mod dev;
 pub mod diff;
 pub mod events;
+pub mod exec;
 pub mod explain;
 pub mod history;
 pub mod instances;

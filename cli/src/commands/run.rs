@@ -1,12 +1,13 @@
 //! `pando run`: runs one task in the cluster, as if it ran here.
 
-mod ending;
-mod input;
-mod interrupts;
+pub(super) mod ending;
+pub(super) mod input;
+pub(super) mod interrupts;
 mod process;
 mod streams;
-mod task;
+pub(super) mod task;
 mod task_output;
+pub(super) mod terminal;
 
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ pub struct RunCommand {
 impl RunCommand {
     /// Runs the task, and ends this program with its exit code.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let (name, time) = (new_name()?, self.abandon_after.unwrap_or(ABANDON_AFTER));
+        let (name, time) = (new_name("run")?, self.abandon_after.unwrap_or(ABANDON_AFTER));
         let sources = self.process.keys().and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));
         let sources = sources.map_err(|why| Failure::usage(anyhow!(why)))?;
         let code = with(target, async |connection| self.attempts(connection, sources, time).await).await?;
@@ -88,16 +89,17 @@ impl RunCommand {
                 return Ok(CUT_SHORT);
             }
             stderr::eprint_message(format_args!("pando: running the task again (retry {repeat} of {most})"));
-            sources.bundle.spec.name = new_name()?;
+            sources.bundle.spec.name = new_name("run")?;
             connection.send_files(&sources).await?;
         }
     }
 }
 
-fn new_name() -> Result<TreeName, Failure> {
+/// A random name for the tree of a task.
+pub(super) fn new_name(prefix: &str) -> Result<TreeName, Failure> {
     let random =
         generate(&SystemRandom::new()).map_err(|_| Failure::failed(anyhow!("the system gives no random numbers")))?;
-    format!("run-{:012x}", u64::from_le_bytes(random.expose()) >> 16).parse().map_err(Failure::failed)
+    format!("{prefix}-{:012x}", u64::from_le_bytes(random.expose()) >> 16).parse().map_err(Failure::failed)
 }
 
 fn repeats(text: &str) -> Result<u32, String> {

@@ -14,14 +14,15 @@ use std::os::unix::fs::{fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use pando_protocol::spec::{MAX_COMMAND_BYTES, RunAs};
+use pando_protocol::variable_file::VariableFile;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::messages::{Confinement, StartOrder};
+use super::ownership;
 use super::sys::accounts;
-use super::{ownership, variable_file};
 
 /// The user, cgroup and limits for a new process ([`Confinement`]), after all lookups and file reads are done. The new
 /// process applies them with a few system calls.
@@ -55,7 +56,10 @@ impl PreparedConfinement {
                 .map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
             set_default(environment, name, &value);
         }
-        add_variable_files(&order.confinement, environment)?;
+        let warnings = add_variable_files(&order.confinement, environment)?;
+        if let Some(stderr) = output.get(1).filter(|_| order.run.probe == 0) {
+            warnings.iter().for_each(|line| _ = rustix::io::write(stderr, line.as_bytes()));
+        }
         if let Some(run_as) = run_as {
             let account = RunAccount::look_up(run_as, environment)?;
             let folder = account.take_over(order, output);
@@ -159,16 +163,19 @@ impl RunAccount {
 }
 
 /// Adds the variables from the files of the spec key `env_file`. They override values that are only inherited from the
-/// node's environment, but no others.
-fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>) -> Result<(), String> {
+/// node's environment, but no others. Returns the warnings for the run's log.
+fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>) -> Result<Vec<String>, String> {
     let Confinement { variable_files, inherited, work, own_folder, .. } = confinement;
     let mut variables = BTreeMap::new();
+    let mut warnings = Vec::new();
     for path in variable_files {
         let work = Path::new(OsStr::from_bytes(work));
         let file = if path.starts_with('/') { open_secret(path) } else { open_below(work, own_folder, path) };
-        let content = file.and_then(read_secret).map_err(|error| error.to_string());
-        let read = content.and_then(|content| variable_file::parse(&content));
-        variables.extend(read.map_err(|why| format!("cannot read its env_file {path:?}: {why}"))?);
+        let content = file.and_then(read_limited).map_err(|error| error.to_string());
+        let read = content.and_then(|content| VariableFile::parse(&content));
+        let file = read.map_err(|why| format!("cannot read its env_file {path:?}: {why}"))?;
+        variables.extend(file.variables);
+        warnings.extend(file.warnings.iter().map(|what| format!("pando: warning: env_file {path:?}: {what}\n")));
     }
     for (name, value) in variables {
         if inherited.contains(&name) {
@@ -176,7 +183,7 @@ fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>)
         }
         set_default(environment, &name, value.as_bytes());
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// The flags for opening a secret. Without `NONBLOCK`, opening a named pipe would wait for a writer.
@@ -188,11 +195,12 @@ fn open_secret(path: &str) -> io::Result<File> {
 
 /// Opens a file in the child's own folder without following symbolic links. The reaper may run as root, so a link that
 /// the child has planted could otherwise expose any file of the machine.
-fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
+pub(crate) fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
     let mut parts = own_folder.split('/').chain(path.split('/')).filter(|part| !part.is_empty());
     parts.try_fold(File::open(work)?, |above, part| {
         match rustix::fs::openat(above, part, WITHOUT_WAITING | OFlags::NOFOLLOW, Mode::empty()) {
             Err(Errno::NOENT) => Err(io::Error::other("the child's own folder has no such file: send it with files")),
+            Err(Errno::LOOP) => Err(io::Error::other("its path has a symbolic link: name the target instead")),
             opened => Ok(opened?.into()),
         }
     })
@@ -200,17 +208,24 @@ fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
 
 /// Reads a secret from a file, and removes its final line break. Error messages never include the content.
 fn read_secret(file: File) -> io::Result<Vec<u8>> {
-    if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let mut value = Vec::new();
-    if file.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut value)? > MAX_COMMAND_BYTES {
+    let value = read_limited(file)?;
+    if value.len() > MAX_COMMAND_BYTES {
         return Err(io::Error::other("it is larger than 64 KiB, so pass its path instead"));
     }
     if value.contains(&0) {
         return Err(io::Error::other("a variable cannot hold its NUL bytes, so pass its path instead"));
     }
     Ok(value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(&value).to_vec())
+}
+
+/// Reads at most one byte more than an environment can hold.
+fn read_limited(file: File) -> io::Result<Vec<u8>> {
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut content = Vec::new();
+    file.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut content)?;
+    Ok(content)
 }
 
 fn set_default(environment: &mut Vec<Vec<u8>>, name: &str, value: &[u8]) {

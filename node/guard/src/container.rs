@@ -1,7 +1,8 @@
-//! `pando-node container`: turns the main process of a run into runc. See `docs/containers.md`.
+//! `pando-node container`: the main process of a run that has an image. See `docs/containers.md`.
 //!
 //! ```text
-//!   reaper ── runc, in the foreground ── process 1 of the container
+//!   reaper ── pando-node container ─┬─ runc, until the container has started
+//!                                   └─ process 1 of the container
 //! ```
 //!
 //! There is no container daemon, so the reaper and the guard end a container like any other process tree.
@@ -9,29 +10,29 @@
 
 mod accounts;
 mod config;
+mod image_paths;
+mod own_mounts;
+mod program;
+mod runtime;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::os::fd::AsRawFd;
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown, symlink};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use pando_protocol::package::Mount;
-use pando_protocol::spec::{ResourceLimits, RunAs};
-use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
-use rustix::io::{FdFlags, fcntl_setfd};
+use pando_protocol::spec::{ResourceLimits, RunAs, Signal};
+use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 use self::accounts::Account;
+pub(crate) use self::program::StartedContainer;
+use self::runtime::Runc;
+pub(crate) use self::runtime::forget;
 use crate::cgroups::RunCgroup;
-use crate::marks::limit_of;
-use crate::runc::find_runc;
 use crate::{MARK_VARIABLE, ownership, sys};
 
 /// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on this
@@ -39,8 +40,6 @@ use crate::{MARK_VARIABLE, ownership, sys};
 pub const SETTINGS_FILE: &str = "image.json";
 /// The subfolder of an unpacked image that holds its root file system.
 pub const CONTENT_FOLDER: &str = "content";
-/// The folder in which runc stores the state of its containers.
-const RECORDS: &str = "/run/pando-runc";
 /// The exit code if the container cannot be prepared. Docker uses the same.
 const CANNOT_START: i32 = 125;
 /// The first byte that this process writes to the reaper's pipe if the container cannot start. The error message
@@ -61,6 +60,12 @@ pub struct ImageSettings {
     pub cwd: String,
     /// `USER` or `USER:GROUP`; empty for root.
     pub user: String,
+    /// How many words of `command` are the entry point.
+    pub entry_point_words: usize,
+    /// The signal that asks the program to stop.
+    pub stop_signal: Option<Signal>,
+    /// The folders whose content must outlive a run.
+    pub volumes: Vec<String>,
 }
 
 /// The settings of a container, apart from its command and its environment. They are passed as a command-line argument,
@@ -89,6 +94,16 @@ pub struct ContainerPlan {
     pub cgroup: Option<RunCgroup>,
     /// The limits of the run's cgroup.
     pub limits: ResourceLimits,
+    /// Whether the command replaces only the image's `CMD`.
+    pub keeps_entry_point: bool,
+    /// Whether the spec leaves the stop signal to the image.
+    pub uses_signal_of_image: bool,
+    /// The spec key `expand_env`.
+    pub expands_command: bool,
+    /// Whether this is a task of `pando exec`, which finds the folder and the volumes as another child has left them.
+    pub is_guest: bool,
+    /// Whether the standard streams are a terminal.
+    pub has_terminal: bool,
 }
 
 impl ContainerPlan {
@@ -109,10 +124,13 @@ pub fn changes_folder(run: u64) -> String {
     format!(".runs/{run}-container")
 }
 
-/// Replaces this process with runc, or reports the failure and exits. `arguments` are those after `container`.
+/// Runs a container and exits with its code, or reports why it cannot start. `arguments` are those after `container`.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     let reaper = sys::take_passed_descriptor();
-    let Err(why) = become_runc(&Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned())));
+    let why = match start(&Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned()))) {
+        Ok((container, _lock)) => std::process::exit(container.attend(reaper)),
+        Err(why) => why,
+    };
     if reaper.is_none_or(|pipe| rustix::io::write(pipe, &[&[FAILURE_TAG], why.as_bytes()].concat()).is_err()) {
         eprintln!("pando: the container cannot start: {why}");
     }
@@ -127,7 +145,8 @@ pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
 }
 
-fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
+/// Starts a container, and returns it with the lock of its image. For a health check, this process becomes runc instead.
+fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
     const INTERNAL: &str = "this command is internal: give a child the key image";
     let [subcommand, plan, command @ ..] = arguments else { return Err(INTERNAL.into()) };
     let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
@@ -135,26 +154,26 @@ fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
     let settings: ImageSettings =
         serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;
     let account = Account::look_up(&plan.image.join(CONTENT_FOLDER), &plan.run_as, &settings.user)?;
-    let process = config::process(&plan, &settings, &account, command)?;
-    if subcommand == "exec" {
-        // The description of the process contains secrets, so it is written to memory and not to a disk.
-        let mut file = File::from(memfd_create("process", MemfdFlags::empty()).map_err(cannot("describe the probe"))?);
-        file.write_all(process.to_string().as_bytes()).map_err(cannot("describe the probe"))?;
-        let described = format!("/proc/self/fd/{}", file.as_raw_fd());
-        return Err(runc.command().args(["exec", "--process", &described, &runc.name(plan.run)]).exec().to_string());
+    let is_probe = subcommand == "exec";
+    let process = config::process(&plan, &settings, &account, command, is_probe)?;
+    if is_probe {
+        return Err(runc.become_probe(plan.run, &process));
     }
-    flock(&lock, FlockOperation::LockShared)
-        .and_then(|()| fcntl_setfd(&lock, FdFlags::empty()))
-        .map_err(cannot("lock its image"))?;
+    flock(&lock, FlockOperation::LockShared).map_err(cannot("lock its image"))?;
     runc.forget_ended(&plan);
-    hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
     let cgroup =
         plan.cgroup.as_ref().map(RunCgroup::split_for_container).transpose().map_err(cannot("divide its cgroup"))?;
     let folder = plan.work.join(changes_folder(plan.run));
-    let config = config::container(&plan, process, &folder.join("root"), cgroup.as_deref())?;
     mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;
+    let mounts = own_mounts::resolve(&plan, &settings, &folder.join("bundle"))?;
+    if !plan.is_guest {
+        hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
+    }
+    let first = plan.is_guest.then(program::start_first_process).transpose().map_err(cannot("make its process 1"))?;
+    let config = config::container(&plan, process, mounts, &folder.join("root"), cgroup.as_deref(), first)?;
     fs::write("bundle/config.json", config.to_string()).map_err(cannot("write its settings"))?;
-    Err(runc.command().args(["run", "--no-new-keyring", "--bundle", "bundle", &runc.name(plan.run)]).exec().to_string())
+    let stop_signal = settings.stop_signal.filter(|_| plan.uses_signal_of_image).unwrap_or(Signal::TERM);
+    Ok((StartedContainer { program: runc.start(&plan)?, stop_signal }, lock))
 }
 
 fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
@@ -164,7 +183,9 @@ fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
 /// Makes the user of the container the owner of the child's own folder and of its socket.
 fn hand_over(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
     let own_folder = ownership::open_own_folder(&plan.work, &plan.own_folder)?;
-    ownership::give(&own_folder, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
+    // Root can use all files anyway, and an entry script may have given some to the user that it changes to.
+    let give = if account.uid == 0 { ownership::give_without_content } else { ownership::give };
+    give(&own_folder, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
     plan.worker_socket.iter().try_for_each(|socket| lchown(socket, Some(account.uid), None))
 }
 
@@ -187,41 +208,4 @@ fn mount_root(folder: &Path, image: &Path) -> io::Result<()> {
     overlay(c"lowerdir=image,upperdir=changes,workdir=scratch,volatile")
         .or_else(|_| overlay(c"lowerdir=image,upperdir=changes,workdir=scratch"))?;
     Ok(mount("tmpfs", "bundle", "tmpfs", MountFlags::empty(), Some(c"mode=700"))?)
-}
-
-struct Runc {
-    program: PathBuf,
-    mark: String,
-}
-
-impl Runc {
-    fn find() -> Result<Self, String> {
-        Ok(Self { program: find_runc()?, mark: std::env::var(MARK_VARIABLE).unwrap_or_default() })
-    }
-
-    /// A command that runs runc. Its environment is cleared, because runc acts on variables such as `NOTIFY_SOCKET`.
-    /// Only `PANDO_MARK` is set, so that a leftover runc can be found and killed.
-    fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        command.env_clear().env(MARK_VARIABLE, &self.mark).args(["--root", RECORDS]);
-        command
-    }
-
-    /// The name of a run's container. Several nodes may share a machine, so the name includes a hash of the random id
-    /// of this node's data folder.
-    fn name(&self, run: impl std::fmt::Display) -> String {
-        format!("pando-{:x}-{run}", limit_of(self.mark.as_bytes()))
-    }
-
-    /// Deletes runc's state for the containers that have ended, which a killed runc leaves behind. This is safe,
-    /// because runc refuses to delete a container that still runs.
-    fn forget_ended(&self, plan: &ContainerPlan) {
-        for entry in fs::read_dir(RECORDS).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let run = name.strip_prefix(&self.name("")).and_then(|run| run.parse().ok());
-            if run.is_some_and(|run| !plan.work.join(changes_folder(run)).exists()) {
-                _ = self.command().args(["delete", &name]).stdin(Stdio::null()).stderr(Stdio::null()).status();
-            }
-        }
-    }
 }

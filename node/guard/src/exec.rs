@@ -2,11 +2,12 @@
 #![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::ffi::{CString, OsStr};
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use pando_protocol::spec::expand_variables;
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 
 use super::confinement::PreparedConfinement;
@@ -88,10 +89,15 @@ impl PreparedProgram {
         if order.confinement.is_container {
             environment = container::wrap_variables(environment);
         }
-        let search_path = (!name.contains('/')).then(|| variable(&environment, b"PATH="));
+        let command = match order.confinement.expands_command {
+            true => order.command.iter().map(|word| expand(word, &environment)).collect::<Result<_, _>>()?,
+            false => order.command.clone(),
+        };
+        let program = &command[0];
+        let search_path = (!program.contains('/')).then(|| variable(&environment, b"PATH="));
         let candidates = match search_path {
-            None => vec![text(name.as_bytes())?],
-            Some(path) => candidates(path, name)?,
+            None => vec![text(program.as_bytes())?],
+            Some(path) => candidates(path, program)?,
         };
         let search = search_path.map(|path| Search {
             path: String::from_utf8_lossy(path).into_owned(),
@@ -101,7 +107,7 @@ impl PreparedProgram {
             name: name.clone(),
             candidates,
             search,
-            arguments: texts(order.command.iter().map(String::as_bytes))?,
+            arguments: texts(command.iter().map(String::as_bytes))?,
             environment: texts(environment.iter().map(Vec::as_slice))?,
             folder: text(&order.folder)?,
             make_folder: order.make_folder,
@@ -146,7 +152,7 @@ impl PreparedProgram {
         sys::reset_signals();
         // Keep the pipe that reports start errors to the reaper open across this exec, if the child is a container.
         // Normally the exec closes the pipe, which tells the reaper that the start has succeeded. But here the exec
-        // only starts the helper `pando-node container`, which may still fail before it executes runc.
+        // only starts the helper `pando-node container`, which reports the result itself.
         if self.is_container
             && let Err(error) = sys::pass_through_exec(setup.failure)
         {
@@ -281,7 +287,11 @@ fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
     //
     // Do not call `setsid`. Linux may share the processor equally between Unix sessions, so many children with a
     // session each could starve the node. The run stays in the guard's session, which has no terminal.
-    rustix::process::setpgid(None, None)?;
+    // Only a task with a terminal needs a session, through which Ctrl-C reaches it.
+    match setup.stdin.filter(IsTerminal::is_terminal) {
+        Some(terminal) => rustix::process::setsid().and_then(|_| rustix::process::ioctl_tiocsctty(terminal))?,
+        None => rustix::process::setpgid(None, None)?,
+    }
     // Errors of the next three calls are ignored, because a container may forbid them.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     if let Some(niceness) = setup.niceness {
@@ -303,8 +313,15 @@ fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
 }
 
 /// The value of a variable, or nothing if it is not set. `prefix` is its name followed by `=`.
-fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
+pub(crate) fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
     environment.iter().find_map(|entry| entry.strip_prefix(prefix)).unwrap_or_default()
+}
+
+/// Replaces the variables in one word of a command. A value that is not UTF-8 counts as missing.
+fn expand(word: &str, environment: &[Vec<u8>]) -> Result<String, String> {
+    expand_variables(word, |name| {
+        environment.iter().find_map(|entry| str::from_utf8(entry).ok()?.strip_prefix(name)?.strip_prefix('='))
+    })
 }
 
 fn candidates(path: &[u8], name: &str) -> Result<Vec<CString>, String> {

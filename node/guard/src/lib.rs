@@ -55,7 +55,6 @@ pub mod socket;
 mod sweep;
 pub mod sys;
 pub mod tree;
-mod variable_file;
 
 pub use clock::BootTime;
 pub use descendants::kill_descendants;

@@ -229,6 +229,8 @@ pub struct Confinement {
     pub inherited: Vec<String>,
     /// Whether the command is `pando-node container`.
     pub is_container: bool,
+    /// Whether the reaper replaces the variables in the command.
+    pub expands_command: bool,
     /// The resource limits. A health check command has none.
     pub limits: ResourceLimits,
     /// The cgroup to create. A health check command has none.

@@ -99,11 +99,16 @@ pub fn hide_all_but(work: &Path) -> io::Result<()> {
 /// Changes the owner of a folder and of its content. If the folder had another owner, only the new owner may enter it
 /// afterwards.
 pub fn give(folder: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
+    give_without_content(folder, uid, gid)?;
+    give_content(folder, uid, gid, MAX_DEPTH)
+}
+
+/// Like [`give`], but the content keeps its owners.
+pub(crate) fn give_without_content(folder: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
     if fstat(folder)?.st_uid != uid.as_raw() {
         fchmod(folder, Mode::RWXU)?;
     }
-    fchown(folder, Some(uid), Some(gid))?;
-    give_content(folder, uid, gid, MAX_DEPTH)
+    Ok(fchown(folder, Some(uid), Some(gid))?)
 }
 
 fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Result<()> {
@@ -135,7 +140,7 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
     Ok(())
 }
 
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+pub(crate) const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// The permission bits that let other users traverse a folder without listing it.
 const TRAVERSE: u32 = 0o011;
 /// The number of folder levels in which the owner of files is changed. Deeper files keep their owner, because each

@@ -93,6 +93,12 @@ pub fn status(pid: Pid, key: &str) -> Option<String> {
         .map(String::from)
 }
 
+/// Whether a process has called exec since its fork. The kernel still knows that when the process is a zombie.
+pub(crate) fn has_executed(pid: Pid) -> Option<bool> {
+    let flags: i64 = read(pid, "stat").ok()??.rsplit_once(')')?.1.split_whitespace().nth(6)?.parse().ok()?;
+    Some(flags & i64::from(libc::PF_FORKNOEXEC) == 0)
+}
+
 /// Parses a process id.
 pub fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok()?)

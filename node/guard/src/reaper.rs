@@ -26,11 +26,13 @@ use rustix::pipe::PipeFlags;
 use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
 
 use super::clock::BootTime;
-use super::exec::{ExecSetup, PreparedProgram};
+use super::exec::{ExecSetup, PreparedProgram, variable};
 use super::messages::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
 use super::socket::{self, Parcel};
 use super::{sys, tree};
 use crate::cgroups::RunCgroup;
+use crate::container::{self, StartedContainer};
+use crate::marks::MARK_VARIABLE;
 
 /// The size of the buffer for one message from the guard. Those messages have only a few bytes.
 const ORDER_BUFFER: usize = 256;
@@ -108,6 +110,10 @@ fn reap(setup: &ReaperSetup<'_>) {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
+    if starts_container(setup.order) {
+        let mark = variable(&setup.order.environment, format!("{MARK_VARIABLE}=").as_bytes());
+        container::forget(mark, setup.order.run.incarnation.0);
+    }
     send_to_guard(setup.socket, &FromReaper::Ended(ending), Vec::new());
 }
 
@@ -143,6 +149,9 @@ struct Reaper<'a> {
     is_worker: bool,
     /// The processes of a worker that have received the stop signal without their group.
     stopped_alone: HashSet<Pid>,
+    /// Whether the main process starts a container, and reports when the program in it runs.
+    starts_container: bool,
+    container: Option<StartedContainer>,
 }
 
 impl<'a> Reaper<'a> {
@@ -175,6 +184,8 @@ impl<'a> Reaper<'a> {
             is_attached: setup.output.len() > 2,
             is_worker: setup.order.run.probe == 0 && setup.order.confinement.worker_socket.is_some(),
             stopped_alone: HashSet::new(),
+            starts_container: starts_container(setup.order),
+            container: None,
         })
     }
 
@@ -297,18 +308,18 @@ impl<'a> Reaper<'a> {
     }
 
     /// Reads the result of the exec from the `failure` pipe. The pipe closes without data if the program runs, and
-    /// carries the reason if the start has failed.
+    /// carries the reason if the start has failed. A container runs only if the pipe says so.
     fn check_exec_result(&mut self) {
         let Some(failure) = &self.failure else { return };
         let mut report = [0; 1_024];
-        match rustix::io::read(failure, &mut report) {
-            Err(_) => return,
-            Ok(0) => {
-                let pid = self.main.as_raw_nonzero().get().unsigned_abs();
-                let pinned = self.pinned.take().into_iter().collect();
-                send_to_guard(self.socket, &FromReaper::Started { pid }, pinned);
-            }
-            Ok(length) => self.start_failed = self.program.failure(&report[..length]),
+        let Ok(length) = rustix::io::read(failure, &mut report) else { return };
+        self.container = StartedContainer::from_report(&report[..length]);
+        if self.container.is_some() || (length == 0 && !self.starts_container) {
+            let pid = self.main.as_raw_nonzero().get().unsigned_abs();
+            let pinned = self.pinned.take().into_iter().collect();
+            send_to_guard(self.socket, &FromReaper::Started { pid }, pinned);
+        } else {
+            self.start_failed = self.program.failure(&report[..length]);
         }
         self.failure = None;
     }
@@ -352,7 +363,8 @@ impl<'a> Reaper<'a> {
     /// Sends a signal to the main process, or to the remaining processes if it has ended.
     fn send_signal(&self, signal: Signal) {
         if self.status.is_none() {
-            let _ = sys::signal_process(self.main, i32::from(signal.0));
+            let program = self.container.map_or(self.main, |container| container.program);
+            let _ = sys::signal_process(program, i32::from(signal.0));
             return;
         }
         for group in self.groups() {
@@ -363,6 +375,14 @@ impl<'a> Reaper<'a> {
     /// During a stop, sends the stop signal to each process group that has not received it yet.
     fn send_stop_signal(&mut self) {
         let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
+        if let Some(container) = self.container.filter(|_| self.status.is_none()) {
+            if self.stopped_alone.insert(container.program) {
+                self.send_signal(if signal == Signal::TERM { container.stop_signal } else { signal });
+                let _ = sys::signal_process(container.program, libc::SIGCONT);
+                let _ = sys::signal_group(self.main, libc::SIGCONT);
+            }
+            return;
+        }
         let tops = self.tops_of_worker();
         for pid in tops.iter().filter(|pid| self.stopped_alone.insert(**pid)) {
             let _ = sys::signal_process(*pid, i32::from(signal.0));
@@ -383,7 +403,7 @@ impl<'a> Reaper<'a> {
         let is_in_group = |pid: &Pid| rustix::process::getpgid(Some(*pid)) == Ok(self.main);
         match self.status {
             None if self.is_worker => vec![self.main],
-            Some(status) if self.is_worker && status.signaled() => {
+            Some((status, _)) if self.is_worker && status.signaled() => {
                 tree::children().pids.into_iter().filter(is_in_group).collect()
             }
             _ => Vec::new(),
@@ -399,6 +419,10 @@ impl<'a> Reaper<'a> {
         }
         tree::children().pids.into_iter().filter_map(|pid| rustix::process::getpgid(Some(pid)).ok()).collect()
     }
+}
+
+fn starts_container(order: &StartOrder) -> bool {
+    order.confinement.is_container && order.run.probe == 0
 }
 
 fn how(status: WaitStatus) -> EndedHow {

@@ -16,6 +16,12 @@ pub(crate) fn unshare_mounts() -> io::Result<()> {
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Puts the future children of this process into a new PID namespace. The first of them becomes its process 1.
+pub(crate) fn unshare_pids() -> io::Result<()> {
+    // SAFETY: this flag changes no memory and no descriptor of the process.
+    if unsafe { libc::unshare(libc::CLONE_NEWPID) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// The descriptor that [`pass_through_exec`] passes to the next program.
 const PASSED_DESCRIPTOR: RawFd = 3;
 

@@ -8,6 +8,8 @@
 //!
 //! Nothing is dropped. If the queue is full, the capture stops reading, and the task blocks as on any full pipe.
 
+pub(crate) mod terminal;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,6 +24,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe::Sender;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+
+use self::terminal::Window;
 
 /// The longest time that a client's request waits for the task to produce output or to accept input.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -42,6 +46,7 @@ struct TaskStreams {
     path: Path,
     output: watch::Sender<OutputQueue>,
     input: tokio::sync::Mutex<InputPipe>,
+    window: Option<Window>,
     /// Is notified at each request, which shows that the client is still there.
     asked: Notify,
 }
@@ -72,9 +77,26 @@ impl TaskBoard {
     /// the streams stay until no client has sent a request for `idle_timeout`.
     pub fn open(&self, path: &Path, run: Incarnation, idle_timeout: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
         let (stdin, pipe) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-        let input = InputPipe { pipe: Some(Sender::from_owned_fd(pipe)?), taken: 0 }.into();
-        let streams =
-            Arc::new(TaskStreams { path: path.clone(), output: Default::default(), input, asked: Notify::new() });
+        Ok((self.attach(path, run, idle_timeout, Sender::from_owned_fd(pipe)?, None), stdin))
+    }
+
+    /// Like [`Self::open`], but for an input that exists already, such as a terminal.
+    pub(crate) fn attach(
+        &self,
+        path: &Path,
+        run: Incarnation,
+        idle_timeout: Duration,
+        input: Sender,
+        window: Option<Window>,
+    ) -> AttachedOutput {
+        let input = InputPipe { pipe: Some(input), taken: 0 }.into();
+        let streams = Arc::new(TaskStreams {
+            path: path.clone(),
+            output: Default::default(),
+            input,
+            window,
+            asked: Notify::new(),
+        });
         self.runs().insert(run, streams.clone());
         let board = self.clone();
         let shared = streams.clone();
@@ -84,7 +106,7 @@ impl TaskBoard {
             while timeout(idle_timeout, shared.asked.notified()).await.is_ok() {}
             board.runs().remove(&run);
         });
-        Ok((AttachedOutput(streams), stdin))
+        AttachedOutput(streams)
     }
 
     /// Answers a request of a client.
@@ -95,6 +117,9 @@ impl TaskBoard {
         match call.step {
             StreamStep::Read(from) => streams.read(from).await,
             StreamStep::Write(at, bytes) => streams.write(at, &bytes).await,
+            StreamStep::Resize(size) if streams.window.as_ref().is_some_and(|window| window.resize(size).is_ok()) => {
+                TaskReply::Resized
+            }
             StreamStep::Close => {
                 streams.input.lock().await.pipe = None;
                 TaskReply::InputClosed

@@ -359,6 +359,8 @@ event_kinds! {
     StateSet = "state_set",
     /// An operator let messages skip their retry delay.
     MessagesRetried = "messages_retried",
+    /// An admin ran a command like a child.
+    CommandExecuted = "command_executed",
 }
 
 /// The leader and the members of the Raft group.

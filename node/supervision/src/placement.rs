@@ -5,6 +5,7 @@ pub mod balance;
 pub mod choice;
 pub(crate) mod colocation;
 pub(crate) mod drained;
+pub(crate) mod exclusion;
 pub(crate) mod fit;
 pub(crate) mod gathering;
 mod queue;

@@ -4,6 +4,7 @@ mod cron_jobs;
 pub(crate) mod dependencies;
 pub(crate) mod diff;
 pub mod escalation;
+mod exec;
 mod handover;
 pub(crate) mod isolation;
 pub(crate) mod jobs;

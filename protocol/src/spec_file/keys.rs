@@ -105,6 +105,8 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
         },
     ),
     (PROCESSES, key!("mounts" => mounts = mounts())),
+    (PROCESSES, key!("args" => args = arguments())),
+    (PROCESSES, key!("expand_env" => process.expand_env = boolean())),
     (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
     (
@@ -125,6 +127,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     ),
     (PROCESSES, key!("port" => process.port = integer(1..=u16::MAX))),
     (PROCESSES, key!("ports" => process.ports = named_ports())),
+    (PROCESSES, key!("same_port" => process.same_port = boolean())),
     (
         PROCESSES,
         SpecKey {
@@ -378,6 +381,7 @@ pub(super) struct MemberKeys {
     pub max_children: Option<u32>,
     pub job: JobKeys,
     pub mounts: Vec<Mount>,
+    pub args: Option<Vec<String>>,
 }
 
 impl Default for MemberKeys {
@@ -403,6 +407,7 @@ impl Default for MemberKeys {
             max_children: None,
             job: JobKeys::default(),
             mounts: Vec::new(),
+            args: None,
         }
     }
 }

@@ -57,7 +57,7 @@ impl SpecSchemas {
             "tcp" => either([text, integer, boolean]),
             "millicores" => either([text, json!({ "type": "number" })]),
             "attempts" | "crashes" | "node_losses" => either([integer, words(&["unlimited"])]),
-            "command" | "labels" | "parameters" => list(text),
+            "command" | "arguments" | "labels" | "parameters" => list(text),
             "codes" => list(integer),
             "count" => either([integer, words(&["every_node"])]),
             "extra" => either([integer, boolean]),

@@ -23,6 +23,8 @@ mod check;
 mod clients;
 mod cycles;
 mod disconnect;
+mod exec;
+mod expansion;
 pub(crate) mod files;
 mod flat;
 mod health;
@@ -42,6 +44,8 @@ pub(crate) use check::Written;
 pub use clients::{IpNetwork, MAX_NETWORKS, ProxyProtocol};
 pub use cycles::find_cycle;
 pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
+pub use exec::ExecTarget;
+pub use expansion::expand_variables;
 pub use health::{CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, NetworkCheck, ReadyOptions, Recheck};
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
@@ -298,6 +302,15 @@ pub struct ProcessSpec {
     /// Whether the process may read the problems of the whole cluster from its node.
     #[serde(default, with = "added::ReadsProblemsKey")]
     pub reads_problems: bool,
+    /// Whether all workers of the pool get the same fixed ports, and so run on different nodes.
+    #[serde(default, with = "added::SamePortKey")]
+    pub same_port: bool,
+    /// Whether the node replaces `$NAME` in the command and in `exec` checks with the value of that variable.
+    #[serde(default, with = "added::ExpandEnvKey")]
+    pub expand_env: bool,
+    /// Set if the process is a one-off task that runs like another child.
+    #[serde(default, with = "added::ExecTask")]
+    pub exec: Option<Box<ExecTarget>>,
 }
 
 /// A program and its arguments.
@@ -571,6 +584,9 @@ impl ProcessSpec {
             redirect_stderr: false,
             log_size: None,
             reads_problems: false,
+            same_port: false,
+            expand_env: false,
+            exec: None,
         }
     }
 }

@@ -46,6 +46,17 @@ pub enum StreamStep {
     Write(u64, Bytes),
     /// Ends the input.
     Close,
+    /// Changes the size of the task's terminal.
+    Resize(WindowSize),
+}
+
+/// The size of a terminal, in characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowSize {
+    /// The height.
+    pub rows: u16,
+    /// The width.
+    pub columns: u16,
 }
 
 /// The answer to a [`TaskCall`].
@@ -62,6 +73,8 @@ pub enum TaskReply {
     InputClosed,
     /// The node has no such stream: the run has not started yet, or the rest of its output is lost.
     Missing,
+    /// The terminal has its new size.
+    Resized,
 }
 
 /// Bytes that a task has written.

@@ -105,6 +105,8 @@ fn head() -> Head {
     Head {
         now: Duration::from_millis(1_234),
         mail_capacity: 0,
+        revoked_nodes: Default::default(),
+        token_creators: Default::default(),
         rules: 1,
         next_incarnation: 300,
         next_session: 4,

@@ -63,7 +63,7 @@ impl TaskInput {
 }
 
 /// A background job that reads from its terminal would be suspended.
-fn is_in_background() -> bool {
+pub fn is_in_background() -> bool {
     io::stdin().is_terminal()
         && rustix::termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group != rustix::process::getpgrp())
 }

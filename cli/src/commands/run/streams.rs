@@ -8,10 +8,12 @@ use anyhow::anyhow;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::safe_text;
 use pando_protocol::task_streams::{OutputPiece, StreamStep, TaskCall, TaskReply};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use super::input::TaskInput;
+use super::terminal::{self, RawMode};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output;
@@ -45,6 +47,7 @@ impl<'c> TaskStreams<'c> {
         path: &'c Path,
         mut progress: watch::Receiver<TaskProgress>,
         input: &mut TaskInput,
+        has_terminal: bool,
         on_end: impl Fn(),
     ) -> Result<bool, Failure> {
         let (mut served, mut is_complete) = (None, true);
@@ -55,16 +58,29 @@ impl<'c> TaskStreams<'c> {
             };
             served = Some(run.clone());
             let streams = Self { connection, path, progress: progress.clone(), run };
+            let _raw = has_terminal.then(RawMode::enter).transpose().map_err(Failure::failed)?;
             is_complete = tokio::select! {
-                is_complete = streams.print_output() => is_complete?,
+                is_complete = streams.print_output(has_terminal) => is_complete?,
                 failure = streams.feed(input) => match failure? {},
+                failure = streams.follow_window(), if has_terminal => match failure? {},
             };
             on_end();
         }
     }
 
-    async fn print_output(&self) -> Result<bool, Failure> {
-        let (mut next, mut printer) = (0, Printer::default());
+    /// Gives the task's terminal each size that the caller's has.
+    async fn follow_window(&self) -> Result<Infallible, Failure> {
+        let mut changes = signal(SignalKind::window_change()).map_err(Failure::failed)?;
+        loop {
+            if let Some(size) = terminal::size() {
+                self.ask(StreamStep::Resize(size)).await;
+            }
+            changes.recv().await;
+        }
+    }
+
+    async fn print_output(&self, has_terminal: bool) -> Result<bool, Failure> {
+        let (mut next, mut printer) = (0, Printer { has_terminal, ..Printer::default() });
         loop {
             let pieces = match self.ask(StreamStep::Read(next)).await {
                 Some(TaskReply::Output(pieces)) => pieces,
@@ -143,10 +159,15 @@ impl<'c> TaskStreams<'c> {
 struct Printer {
     /// For each terminal stream, the start of a character whose rest is in the next piece.
     unfinished: [Vec<u8>; 2],
+    /// Whether the task has a terminal. It then controls the caller's, so nothing is filtered.
+    has_terminal: bool,
 }
 
 impl Printer {
     fn print(&mut self, pieces: &[OutputPiece]) -> Result<(), Failure> {
+        if self.has_terminal {
+            return pieces.iter().try_for_each(|piece| output::emit_unfiltered(&piece.bytes));
+        }
         for same in pieces.chunk_by(|one, next| one.is_stderr == next.is_stderr) {
             let is_stderr = same[0].is_stderr;
             let unfinished = &mut self.unfinished[usize::from(is_stderr)];

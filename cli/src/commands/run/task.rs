@@ -55,13 +55,14 @@ impl<'c> Task<'c> {
         input: &mut TaskInput,
         interrupts: &mut Interrupts,
     ) -> Result<TaskEnding, Failure> {
+        let has_terminal = spec.exec_target().is_some_and(|exec| exec.terminal.is_some());
         let is_attached = match self.connection.change(Change::Apply(attached(spec.clone()))).await {
-            Err(failure) if may_be_too_old(&failure) => {
+            Err(failure) if may_be_too_old(&failure) && spec.exec_target().is_none() => {
                 self.connection.change(Change::Apply(spec)).await.map(|_| false)
             }
             other => other.map(|_| true),
         };
-        let mut attended = pin!(self.supervise(input, is_attached?));
+        let mut attended = pin!(self.supervise(input, is_attached?, has_terminal));
         let code = tokio::select! {
             ending = &mut attended => return ending,
             code = interrupts.next() => code,
@@ -82,15 +83,23 @@ impl<'c> Task<'c> {
         Ok(TaskEnding::Final { code, remark: None })
     }
 
-    async fn supervise(&self, input: &mut TaskInput, is_attached: bool) -> Result<TaskEnding, Failure> {
+    async fn supervise(
+        &self,
+        input: &mut TaskInput,
+        is_attached: bool,
+        has_terminal: bool,
+    ) -> Result<TaskEnding, Failure> {
         let renewing = async {
             loop {
                 sleep(self.abandon_after / RENEWALS).await;
                 _ = self.renew().await;
             }
         };
+        let watching = async {
+            if is_attached { self.watch_streams(input, has_terminal).await } else { self.watch_log(input).await }
+        };
         let ending = tokio::select! {
-            ending = async { if is_attached { self.watch_streams(input).await } else { self.watch_log(input).await } } => ending,
+            ending = watching => ending,
             never = renewing => never,
         };
         // If this fails, the cluster deletes the task later.
@@ -106,10 +115,11 @@ impl<'c> Task<'c> {
     }
 
     /// Passes the input and the output on until the task is over.
-    async fn watch_streams(&self, input: &mut TaskInput) -> Result<TaskEnding, Failure> {
+    async fn watch_streams(&self, input: &mut TaskInput, has_terminal: bool) -> Result<TaskEnding, Failure> {
         let (progress, output_ended) = (watch::Sender::new(TaskProgress::default()), Notify::new());
         let on_end = || output_ended.notify_one();
-        let mut streams = pin!(TaskStreams::serve(self.connection, &self.path, progress.subscribe(), input, on_end));
+        let mut streams =
+            pin!(TaskStreams::serve(self.connection, &self.path, progress.subscribe(), input, has_terminal, on_end));
         let following = async {
             let (mut pause, mut has_waited) = (PAUSES[0], false);
             loop {

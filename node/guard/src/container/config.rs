@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use pando_protocol::package::{Mount, OWN_FOLDER_IN_CONTAINER};
+use pando_protocol::spec::expand_variables;
+use rustix::process::Pid;
 use serde_json::{Value, json};
 
 use super::accounts::Account;
@@ -32,11 +34,8 @@ pub(super) fn process(
     image: &ImageSettings,
     account: &Account,
     command: &[String],
+    is_probe: bool,
 ) -> Result<Value, String> {
-    let arguments = if command.is_empty() { &image.command } else { command };
-    if arguments.is_empty() {
-        return Err("its image names no program: add the key command".into());
-    }
     let mut env = BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned()), ("HOME".into(), account.home.clone())]);
     env.extend(
         image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())),
@@ -47,27 +46,48 @@ pub(super) fn process(
             value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
         env.insert(name, value);
     }
+    let mut arguments = image.command.clone();
+    if plan.keeps_entry_point && !is_probe {
+        arguments.truncate(image.entry_point_words);
+    } else if !command.is_empty() {
+        arguments.clear();
+    }
+    for word in command {
+        let value_of = |name: &str| env.get(name).map(String::as_str);
+        arguments.push(if plan.expands_command { expand_variables(word, value_of)? } else { word.clone() });
+    }
+    if arguments.is_empty() {
+        return Err("its image names no program: add the key command".into());
+    }
     let cwd = match &plan.cwd {
         Some(cwd) => Path::new(OWN_FOLDER_IN_CONTAINER).join(cwd),
         None => Path::new("/").join(&image.cwd),
     };
-    let held: &[&str] = if account.uid == 0 { &CAPABILITIES } else { &[] };
+    // File capabilities have no effect here, so another user gets the one that images grant with `setcap`.
+    let ambient: &[&str] = if account.uid == 0 { &[] } else { &["CAP_NET_BIND_SERVICE"] };
+    let held = if account.uid == 0 { &CAPABILITIES } else { ambient };
     Ok(json!({
         "args": arguments,
         "env": Vec::from_iter(env.iter().map(|(name, value)| format!("{name}={value}"))),
         "cwd": cwd,
         "user": { "uid": account.uid, "gid": account.gid, "additionalGids": account.groups, "umask": plan.umask },
-        "capabilities": { "bounding": CAPABILITIES, "effective": held, "permitted": held },
+        "capabilities": {
+            "bounding": CAPABILITIES, "effective": held, "permitted": held, "inheritable": ambient, "ambient": ambient,
+        },
+        "terminal": plan.has_terminal,
         "noNewPrivileges": true,
     }))
 }
 
-/// Describes the whole container. It shares the network of its node.
+/// Describes the whole container. It shares the network of its node. `first` is its process 1, unless that is the
+/// program.
 pub(super) fn container(
     plan: &ContainerPlan,
     process: Value,
+    mut chosen: Vec<Mount>,
     root: &Path,
     cgroup: Option<&Path>,
+    first: Option<Pid>,
 ) -> Result<Value, String> {
     let special = [
         ("/proc", "proc", "nosuid,noexec,nodev"),
@@ -87,20 +107,20 @@ pub(super) fn container(
     mounts.push(bind(&plan.work.join(&plan.own_folder), OWN_FOLDER_IN_CONTAINER.as_ref(), false));
     mounts.extend(plan.worker_socket.iter().map(|socket| bind(socket, socket, false)));
     // A mount must come after the mount that contains its target, so shorter paths go first.
-    let mut chosen: Vec<&Mount> = plan.mounts.iter().collect();
     chosen.sort_by_key(|mount| Path::new(&mount.to).components().count());
-    for Mount { from, to, read_only, .. } in chosen {
+    for Mount { from, to, read_only, .. } in &chosen {
         Path::new(from).metadata().map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
         mounts.push(bind(from.as_ref(), to.as_ref(), *read_only));
     }
-    let namespaces = ["pid", "ipc", "mount"].into_iter().chain(cgroup.map(|_| "cgroup"));
+    let pids = json!({ "type": "pid", "path": first.map(|pid| format!("/proc/{}/ns/pid", pid.as_raw_nonzero())) });
+    let namespaces = ["ipc", "mount"].into_iter().chain(cgroup.map(|_| "cgroup"));
     Ok(json!({
         "ociVersion": "1.0.2",
         "process": process,
         "root": { "path": root },
         "mounts": mounts,
         "linux": {
-            "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind }))),
+            "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind })).chain([pids])),
             "cgroupsPath": cgroup.unwrap_or("".as_ref()),
             // The run's outer cgroup already enforces the memory and CPU limits. They are repeated here because
             // programs in the container can read only the container's own cgroup.

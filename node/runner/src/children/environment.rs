@@ -104,9 +104,10 @@ impl BaseEnvironment {
             let variable = format!("PANDO_PARAM_{}", name.to_ascii_uppercase());
             variables.extend(value.as_ref().map(|value| (variable.into(), value.into())));
         }
+        let path = spec.exec.as_ref().map_or(run.path, |exec| &exec.child);
         let own = [
-            ("PANDO_PATH", run.path.to_string()),
-            ("PANDO_TREE", run.path.tree().to_string()),
+            ("PANDO_PATH", path.to_string()),
+            ("PANDO_TREE", path.tree().to_string()),
             ("PANDO_INCARNATION", run.incarnation.0.to_string()),
             ("PANDO_SESSION", run.session.0.to_string()),
         ];

@@ -7,7 +7,7 @@ use pando_node_guard::cgroups::{Cgroups, RunCgroup};
 use pando_node_guard::container::ContainerPlan;
 use pando_node_guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use pando_protocol::ids::{Incarnation, SessionId};
-use pando_protocol::spec::{Command, ProcessSpec};
+use pando_protocol::spec::{Command, ExecTarget, ProcessSpec, Signal};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
@@ -24,6 +24,8 @@ pub struct RunSetup {
     outlives: Outlives,
     confinement: Box<Confinement>,
     container: Option<Box<ContainerPlan>>,
+    /// The spec key `args`.
+    image_args: Vec<String>,
 }
 
 impl RunSetup {
@@ -36,7 +38,11 @@ impl RunSetup {
         spec: &ProcessSpec,
         sockets: Sockets<'_>,
     ) -> Self {
-        let own_folder = own_folder::name(run.path, run.incarnation, spec);
+        let own_folder = match spec.exec.as_deref() {
+            None => own_folder::name(run.path, run.incarnation, spec),
+            Some(ExecTarget { folder_of_run: Some(run), .. }) => format!("{}/{}", own_folder::OF_RUNS, run.0),
+            Some(ExecTarget { child, .. }) => child.as_str()[1..].into(),
+        };
         let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
         let container = spec.image.as_ref().map(|image| {
             Box::new(ContainerPlan {
@@ -48,6 +54,11 @@ impl RunSetup {
                 run_as: spec.run_as.as_deref().cloned().unwrap_or_default(),
                 umask: spec.umask,
                 mounts: image.mounts.clone(),
+                keeps_entry_point: image.args.is_some() && spec.runs_command_of_image(),
+                uses_signal_of_image: spec.stop_signal == Signal::TERM && !image.stops_with_sigterm,
+                expands_command: spec.expand_env,
+                is_guest: spec.exec.is_some(),
+                has_terminal: spec.exec.as_ref().is_some_and(|exec| exec.terminal.is_some()),
                 worker_socket: sockets.worker.map(Into::into),
                 cgroup: cgroups.of_run(run.incarnation),
                 limits: spec.resource_limits(),
@@ -57,6 +68,7 @@ impl RunSetup {
         let is_plain = container.is_none();
         Self {
             container,
+            image_args: spec.image_args().to_vec(),
             incarnation: run.incarnation,
             session: run.session,
             environment: base.of_run(run, spec, sockets),
@@ -69,6 +81,7 @@ impl RunSetup {
                 variable_files: spec.variable_files.to_vec(),
                 inherited: inherited(spec),
                 is_container: !is_plain,
+                expands_command: spec.expand_env && is_plain,
                 env_files: spec.env_files.clone(),
                 limits: spec.resource_limits(),
                 cgroup: cgroups.of_run(run.incarnation),
@@ -76,6 +89,16 @@ impl RunSetup {
                 own_folder,
                 worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
             }),
+        }
+    }
+
+    /// Gives a task of `pando exec` the variables that only the run of its child has, such as the ports.
+    pub fn borrow_variables(&mut self, child: &Self) {
+        let has = |entry: &[u8], start: &str| entry.starts_with(start.as_bytes());
+        for start in ["PORT=", "PANDO_PORT_", "PANDO_PARAM_", "PANDO_INDEX="] {
+            if !self.environment.iter().any(|entry| has(entry, start)) {
+                self.environment.extend(child.environment.iter().filter(|entry| has(entry, start)).cloned());
+            }
         }
     }
 
@@ -103,7 +126,10 @@ impl RunSetup {
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }
-        let arguments = std::iter::once(&command.program).chain(&command.args).cloned();
+        let arguments = std::iter::once(&command.program)
+            .chain(&command.args)
+            .chain(self.image_args.iter().filter(|_| probe == 0))
+            .cloned();
         StartOrder {
             run: RunId { incarnation: self.incarnation, probe },
             session: self.session,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::{LogSettings, LogWriter};
 use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
+use crate::task_streams::terminal::Terminal;
 use crate::worker::WorkerHandle;
 use crate::worker::limits::WorkerLimits;
 use crate::worker::socket::WorkerSocket;
@@ -206,14 +208,7 @@ impl RunTable {
         let ports = RunPorts::assign(path, spec)?;
         let notify = spec.notifies().then(NotifySocket::make).transpose();
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
-        let (mut pipes, mut ends) =
-            Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        if let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) {
-            let attached = self.board.tasks.open(path, incarnation, abandon_after);
-            let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
-            pipes = pipes.attached(output);
-            ends.push(input);
-        }
+        let (pipes, ends) = self.open_streams(path, incarnation, spec)?;
         let mail = spec.mailbox.as_ref().zip(socket);
         let (secret, entry) = self.node_socket.as_ref().map(|_| self.board.secrets.issue(path, spec)).unzip();
         let sockets = Sockets {
@@ -223,7 +218,12 @@ impl RunTable {
             ports: Some(&ports),
         };
         let run = RunIdentity { path, incarnation, session };
-        let setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
+        let mut setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
+        if let Some(child) =
+            spec.exec.as_ref().and_then(|exec| self.runs.get(&self.memory_of_paths.get(&exec.child)?.newest))
+        {
+            setup.borrow_variables(&child.setup);
+        }
         if let Err(error) = outbox.push(&ToGuard::Start(setup.order(0, &spec.command)), ends) {
             pipes.discard();
             return Err(format!("its command and environment cannot be handed over: {error}"));
@@ -248,6 +248,23 @@ impl RunTable {
         run.log = log;
         self.runs.insert(incarnation, run);
         Ok(())
+    }
+
+    /// Makes the standard streams of a run. Returns the ends of this node, and those for the run.
+    fn open_streams(&self, path: &Path, run: Incarnation, spec: &ProcessSpec) -> Result<(Pipes, Vec<OwnedFd>), String> {
+        let (pipes, mut ends) =
+            Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
+        let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) else { return Ok((pipes, ends)) };
+        let pipes = pipes.stored(spec.exec.is_none());
+        if let Some(size) = spec.exec.as_ref().and_then(|exec| exec.terminal) {
+            let terminal = Terminal::open(size).map_err(|error| format!("cannot make a terminal for it: {error}"))?;
+            let output = self.board.tasks.attach(path, run, abandon_after, terminal.keyboard, Some(terminal.window));
+            return Ok((pipes.on_terminal(terminal.screen).attached(output), terminal.ends));
+        }
+        let attached = self.board.tasks.open(path, run, abandon_after);
+        let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
+        ends.push(input);
+        Ok((pipes.attached(output), ends))
     }
 
     /// Forgets the paths whose last run ended long ago, at most once an hour. It is called at

@@ -43,6 +43,7 @@ pub struct Pipes {
     /// Whether the run writes both streams to `stdout`.
     redirect_stderr: bool,
     is_awaited: bool,
+    is_stored: bool,
     attached: Option<AttachedOutput>,
 }
 
@@ -53,7 +54,7 @@ impl Pipes {
         let (stderr, write_stderr) = pipe()?;
         let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
         Ok((
-            Self { stdout, stderr, redirect_stderr, is_awaited: false, attached: None },
+            Self { stdout, stderr, redirect_stderr, is_awaited: false, is_stored: true, attached: None },
             vec![write_stdout, write_stderr],
         ))
     }
@@ -61,6 +62,16 @@ impl Pipes {
     /// Sets whether a client waits for the whole output. If so, a slow disk slows the run down instead of losing lines.
     pub fn awaited(self, is_awaited: bool) -> Self {
         Self { is_awaited, ..self }
+    }
+
+    /// Sets whether the output goes into the log, and its last lines into the report of the exit.
+    pub fn stored(self, is_stored: bool) -> Self {
+        Self { is_stored, ..self }
+    }
+
+    /// Reads all output from a terminal instead.
+    pub fn on_terminal(self, screen: Receiver) -> Self {
+        Self { stdout: screen, redirect_stderr: true, ..self }
     }
 
     /// Also forwards all output to a client that is connected to the standard streams of this one-off process. If that
@@ -94,6 +105,7 @@ pub async fn capture(
     let (last_errors, reported) = watch::channel(LastLines::default());
     let streams = Default::default();
     let is_awaited = pipes.is_awaited;
+    let is_stored = pipes.is_stored;
     let attached = pipes.attached.clone();
     let output = RunOutput {
         path,
@@ -102,6 +114,7 @@ pub async fn capture(
         streams,
         last_errors,
         is_awaited,
+        is_stored,
         attached: attached.clone(),
         lost: 0,
         lost_at: None,
@@ -110,7 +123,7 @@ pub async fn capture(
     _ = ended.await;
     attached.iter().for_each(AttachedOutput::note_end_of_run);
     _ = timeout(if is_awaited { AWAITED_LIMIT } else { DRAIN_LIMIT }, copying).await;
-    reported.borrow().text()
+    if is_stored { reported.borrow().text() } else { String::new() }
 }
 
 struct RunOutput {
@@ -121,6 +134,7 @@ struct RunOutput {
     streams: [Splitter; 2],
     last_errors: watch::Sender<LastLines>,
     is_awaited: bool,
+    is_stored: bool,
     attached: Option<AttachedOutput>,
     /// The number of lines that were dropped because the log writer's queue was full, and that the log does not mention
     /// yet.
@@ -225,7 +239,7 @@ impl RunOutput {
     }
 
     async fn write(&mut self, is_stderr: bool, lines: Vec<LinePart>) {
-        if lines.is_empty() && self.lost == 0 {
+        if !self.is_stored || (lines.is_empty() && self.lost == 0) {
             return;
         }
         // If a client will read this output from the log, wait for space in the log writer's queue instead of dropping

@@ -6,6 +6,7 @@ use pando_protocol::deploy::{Move, MoveGoal};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::choice::nodes_that_fit;
+use crate::placement::exclusion::exclusion;
 use crate::placement::fit::{crowds, rank};
 use crate::state::cluster::Cluster;
 use crate::state::groups::{colocated_by, is_group, is_taken_down_with};
@@ -75,7 +76,8 @@ fn better_node(
     must_leave: bool,
 ) -> Option<(NodeName, NodeName, SessionId)> {
     let (process, here) = (cluster.process(path)?, &cluster.run(path)?.node);
-    let mut nodes = nodes_that_fit(cluster, process, |name, _| name != here)?;
+    let mut nodes =
+        nodes_that_fit(cluster, process, |name, node| name != here && exclusion(path, process, name, node).is_none())?;
     nodes.insert(0, (here, cluster.nodes.get(here)?));
     let ranks = nodes.iter().zip(crowds(cluster, path, &process.spec, &nodes)).map(|((name, node), crowd)| {
         let mut rank = rank(cluster, name, node, &[process], crowd);

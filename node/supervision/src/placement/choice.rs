@@ -11,6 +11,7 @@ use std::cell::LazyCell;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
+use crate::placement::exclusion::exclusion;
 use crate::placement::fit::{crowds, has_labels, has_room, is_its_node, obstacle, rank, takes};
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
@@ -29,6 +30,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let fits = |&(name, node): &(&NodeName, &Node)| {
         is_its_node(path, process, name)
             && takes(node, process)
+            && exclusion(path, process, name, node).is_none()
             && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     };
     let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
@@ -39,7 +41,10 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         {
             return Err(format!("its node {name} {}", obstacle(node, process).unwrap_or_default()));
         }
-        return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
+        let because_of_others = |name: &_, node: &_| {
+            exclusion(path, process, name, node).or_else(|| colocation.as_ref()?.obstacle(name, node))
+        };
+        return Err(nothing_fits(cluster, process, because_of_others));
     }
     if let Some(filled) = nodes.iter().find(|node| has_filled(cluster, path, node.1) && fits(node)) {
         nodes = vec![*filled];
@@ -94,7 +99,8 @@ pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
     let colocation = colocation(view, path);
     let together = |name: &NodeName, node: &Node| colocation.as_ref().is_none_or(|all| all.fits(name, node));
     let fits = nodes_that_fit(view.cluster, process, together).unwrap_or_default();
-    fits.into_iter().any(|(name, _)| !process.refused_by.contains(name))
+    fits.into_iter()
+        .any(|(name, node)| !process.refused_by.contains(name) && exclusion(path, process, name, node).is_none())
 }
 
 /// The nodes that can take a process, or `None` if there are none. `together` checks whether the process's colocated
@@ -138,7 +144,7 @@ pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: S
 pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };
-    has_labels(node, &process.spec) && has_room(node, &process.spec)
+    has_labels(node, &process.spec) && has_room(node, &process.spec) && exclusion(path, process, name, node).is_none()
 }
 
 /// How many nodes could take the child at `path` now.
@@ -163,7 +169,7 @@ pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
     cluster.nodes.iter().any(|(name, node)| {
         let theirs = moving.iter().filter_map(|path| cluster.run(path)).filter(|run| run.node == *name);
         let room = free(node) + theirs.map(|run| u64::from(run.slots)).sum::<u64>();
-        let refused = process.refused_by.contains(name);
+        let refused = process.refused_by.contains(name) || exclusion(path, process, name, node).is_some();
         let fits = needed <= room && all().all(|process| has_labels(node, &process.spec));
         node.current.is_some() && !node.drained && !refused && fits
     })

@@ -68,6 +68,7 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             "{path} skips its time {}, because the run could not start within missed_after",
             timestamp::to_second(*time)
         ),
+        EventFacts::CommandExecuted { program } => format!("an admin runs {program:?} like {path}"),
         EventFacts::StatesSet { count } => {
             format!("an operator set the state of {} of {path}", pando_protocol::human::count(*count, "key"))
         }

@@ -8,6 +8,7 @@ use crate::nodes::moves::{MovePlan, moving_with};
 use crate::placement::assignment::first_to_ask;
 use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::colocation;
+use crate::placement::exclusion::exclusion;
 use crate::placement::gathering::ColocatedSet;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
@@ -78,9 +79,11 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
     }
     let together = known.of_those_it_stays_with(cluster, path);
     let process = cluster.process(path)?;
-    let fits = nodes_that_fit(cluster, process, |name, _| !together.contains_key(name));
+    let because_of_others =
+        |name: &NodeName, node: &_| together.get(name).cloned().or_else(|| exclusion(path, process, name, node));
+    let fits = nodes_that_fit(cluster, process, |name, node| because_of_others(name, node).is_none());
     let reason = match (fits, moves_as_one(cluster, path)) {
-        (None, _) => nothing_fits(cluster, process, |name, _| together.get(name).cloned()),
+        (None, _) => nothing_fits(cluster, process, because_of_others),
         (Some(_), None) => what_others_miss(cluster, path),
         (Some(_), Some(whole)) => known.others.entry(whole).or_insert_with(|| what_others_miss(cluster, path)).clone(),
     };

@@ -118,6 +118,11 @@ pub enum EventFacts {
         /// The scheduled time.
         time: u64,
     },
+    /// An admin has run a command like a child.
+    CommandExecuted {
+        /// The program, without its arguments.
+        program: String,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -156,6 +161,7 @@ impl EventFacts {
             Self::WorkerSick { .. } => EventKind::WorkerSick,
             Self::WorkerWell { .. } => EventKind::WorkerWell,
             Self::JobRun => EventKind::MemberStarted,
+            Self::CommandExecuted { .. } => EventKind::CommandExecuted,
             Self::JobPaused => EventKind::JobPaused,
             Self::JobResumed => EventKind::JobResumed,
             Self::StatesSet { .. } => EventKind::StateSet,

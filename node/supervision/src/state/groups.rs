@@ -133,7 +133,7 @@ pub(crate) struct Requirements {
     abilities: NodeAbilities,
     /// The outermost colocated supervisor above the child.
     pub together: Option<Path>,
-    /// The child's own path if it has `count = "every_node"`, because only the node with its name can then take it.
+    /// The child's own path if it may use only certain nodes, as with `count = "every_node"` or `same_port`.
     bound: Option<Path>,
 }
 
@@ -147,7 +147,7 @@ impl Requirements {
             feature: codec::newest_demand(spec),
             abilities: spec.needed_abilities(),
             together: colocated_by(cluster, path),
-            bound: spec.on_every_node.then(|| path.clone()),
+            bound: (spec.on_every_node || spec.same_port || spec.exec.is_some()).then(|| path.clone()),
         })
     }
 }

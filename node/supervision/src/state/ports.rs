@@ -89,7 +89,7 @@ impl TreePorts {
         for child in &supervisor.children {
             let (spec, count) = match &child.work {
                 Work::Process(spec) => (spec, 1),
-                Work::Pool(pool) if pool.process.on_every_node => (&pool.process, 1),
+                Work::Pool(pool) if pool.process.on_every_node || pool.process.same_port => (&pool.process, 1),
                 Work::Pool(pool) => {
                     (&pool.process, pool.count.saturating_add(policies.spares_of(&at.child(&child.id))))
                 }

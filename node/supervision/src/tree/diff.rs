@@ -374,6 +374,9 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         redirect_stderr,
         log_size,
         reads_problems,
+        same_port,
+        expand_env,
+        exec,
         job,
         sends_to,
         on_every_node,
@@ -385,7 +388,11 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
-    push_if(keys, known.on_demand != *on_demand || known.is_attached != *is_attached, "parameters");
+    push_if(
+        keys,
+        known.on_demand != *on_demand || known.is_attached != *is_attached || known.exec != *exec,
+        "parameters",
+    );
     push_if(keys, known.cwd != *cwd, "cwd");
     push_if(keys, known.files != *files || known.packages != *packages, "files");
     push_if(keys, known.reloaded_files != *reloaded_files, "files.reload");
@@ -395,9 +402,13 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     let [old, new] = [&known.image, image].map(Option::as_deref);
     push_if(keys, old.map(|image| &image.archive) != new.map(|image| &image.archive), "image");
     push_if(keys, old.zip(new).is_some_and(|(old, new)| old.mounts != new.mounts), "mounts");
+    push_if(keys, old.zip(new).is_some_and(|(old, new)| old.args != new.args), "args");
+    push_if(keys, known.expand_env != *expand_env, "expand_env");
+    push_if(keys, known.same_port != *same_port, "same_port");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
     push_if(keys, known.shutdown != *shutdown, "shutdown");
-    push_if(keys, known.stop_signal != *stop_signal, "stop_signal");
+    let names_other_signal = old.zip(new).is_some_and(|(old, new)| old.stops_with_sigterm != new.stops_with_sigterm);
+    push_if(keys, known.stop_signal != *stop_signal || names_other_signal, "stop_signal");
     push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.slots != *slots, "slots");
@@ -452,9 +463,9 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
     }
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("files", ProcessPhase::Assigned(run)) if run.serves() => !known.spec.only_reloads_files_for(spec),
-        ("files" | "parameters" | "env_file" | "mounts", _) => true,
+        ("files" | "parameters" | "env_file" | "mounts" | "args" | "expand_env", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
-        ("port" | "ports" | "umask", _) => true,
+        ("port" | "ports" | "same_port" | "umask", _) => true,
         // A server cannot begin or cease to expect the PROXY protocol header while it runs.
         ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,

@@ -28,6 +28,7 @@ use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
+use crate::tree::exec::complete_exec;
 use crate::tree::isolation::retry_failed;
 use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
@@ -66,6 +67,7 @@ impl Transition<'_> {
         leftover: Leftover,
         origin: SpecOrigin,
     ) -> Result<Vec<Difference>, Rejection> {
+        complete_exec(&self.cluster, &mut spec)?;
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         refuse_before_its_rules(&self.cluster, &spec)?;
         let (mut differences, mut plan) = compare(&self.cluster, &spec, origin)?;
@@ -115,6 +117,7 @@ impl Transition<'_> {
         let text =
             format!("tree {} applied: {}", spec.name, quantity(&self.cluster, differences.len(), "difference[|s]"));
         self.event(EventKind::TreeApplied, Some(&root), None, text);
+        self.report_exec(&spec);
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
         let postponed = differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
         self.spec_change.begin(postponed, std::mem::take(&mut plan.kept_back));

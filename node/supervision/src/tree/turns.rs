@@ -13,6 +13,7 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
 use crate::placement::balance::may_move_alone;
+use crate::placement::exclusion::exclusion;
 use crate::placement::fit::takes;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
@@ -196,6 +197,8 @@ impl Transition<'_> {
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
                 let process = self.cluster.process(path).filter(|_| may_move_alone(&self.cluster, path));
                 let known = self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(known, one)));
+                let known =
+                    known.filter(|known| process.is_some_and(|one| exclusion(path, one, node, known).is_none()));
                 let Some(session) = known.and_then(|known| known.current) else {
                     self.edit_plan(path, |plan| *plan = RunPlan::default());
                     return Offer::Dropped;

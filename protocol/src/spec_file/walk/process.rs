@@ -15,8 +15,18 @@ use crate::types::spelling::is_one_typo_from;
 ///
 /// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These keys
 /// are exempt because they were added in later releases, and older specs may use them as variable names.
-const KEYS_THAT_MAY_BE_VARIABLES: [&str; 7] =
-    ["edition", "log_size", "reads_problems", "image", "mounts", "variables", "env_file"];
+const KEYS_THAT_MAY_BE_VARIABLES: [&str; 10] = [
+    "edition",
+    "log_size",
+    "reads_problems",
+    "image",
+    "mounts",
+    "variables",
+    "env_file",
+    "args",
+    "expand_env",
+    "same_port",
+];
 
 impl SpecReader<'_> {
     /// A single path needs no array.

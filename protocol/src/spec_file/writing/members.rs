@@ -191,6 +191,9 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         redirect_stderr,
         log_size,
         reads_problems,
+        same_port,
+        expand_env,
+        exec: _,
         max_node_losses,
         job,
         sends_to,
@@ -224,11 +227,14 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         parameters.map(|(name, default)| default.as_ref().map_or(name.clone(), |value| format!("{name}={value}")));
     let place =
         vec![("require", texts(&place.require)), ("prefer", texts(&place.prefer)), ("spread", json!(place.spread))];
+    let names_signal = *stop_signal != Signal::TERM || image.as_ref().is_some_and(|image| image.stops_with_sigterm);
     let limits = spec.resource_limits();
     let run_as = run_as.as_deref().cloned().unwrap_or_default();
     let mut keys = vec![
         ("image", image.as_ref().map(|image| table(archive(spec, &image.archive))).into()),
         ("command", command(program)),
+        ("args", json!(image.as_ref().and_then(|image| image.args.as_ref()))),
+        ("expand_env", (*expand_env).into()),
         ("cwd", json!(cwd)),
         ("env", env.collect()),
         ("env_file", texts(variable_files)),
@@ -242,11 +248,12 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
             "ports",
             ports.iter().map(|port| (port.name.clone(), port.number.map_or("auto".into(), Value::from))).collect(),
         ),
+        ("same_port", (*same_port).into()),
         ("service", service(spec).into()),
         ("ready", ready(spec).into()),
         ("alive", alive(spec).into()),
         ("shutdown", if let Shutdown::Grace(grace) = shutdown { time(*grace) } else { word(shutdown) }),
-        ("stop_signal", signal(*stop_signal)),
+        ("stop_signal", names_signal.then(|| signal(*stop_signal)).into()),
         ("reload_signal", reload_signal.map(signal).into()),
         ("normal_exit", json!(normal_exit)),
         ("on_exit", rules.collect()),

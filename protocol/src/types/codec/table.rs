@@ -217,6 +217,18 @@ fields! {
     505 PausedSchedule: Detail since 8, "whether the schedule of a job is paused";
     506 LaterMissedTimes: Detail since 8, "the further times that a schedule has missed";
     507 FirstJobTime: Detail since 8, "the first time of a cron job";
+
+    // Tokens and certificates: 520 to 529.
+    520 TokenCreator: Detail since 8, "the creator of a token";
+    521 RevokedNodes: Detail since 8, "the revoked certificates of nodes";
+
+    // Containers and commands: 540 to 569.
+    540 ArgsKey: Demand since 8, "the spec key args";
+    541 OwnMount: Demand since 8, "a mount from the child's own folder";
+    542 ImageSigterm: Demand since 8, "replacing the stop signal of an image with SIGTERM";
+    543 SamePortKey: Demand since 8, "the spec key same_port";
+    544 ExpandEnvKey: Demand since 8, "the spec key expand_env";
+    545 ExecTask: Demand since 8, "running a command like a child";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -283,3 +295,5 @@ pub const DISK_USAGE: Feature = Feature { since: 8, name: "showing or freeing th
 pub const MESSAGE_FILTERS: Feature = Feature { since: 8, name: "filtering or retrying waiting messages" };
 /// The specs and the command that let mailboxes hold more than 512 MiB.
 pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of mailboxes above 512MiB" };
+/// The version from which a spec can tell an explicit `stop_signal = "SIGTERM"` from the default of an image.
+pub const IMAGE_SIGNALS: Feature = Feature { since: 8, name: "replacing the stop signal of an image with SIGTERM" };

@@ -47,6 +47,7 @@ impl TreeSpec {
             members: 0,
             files: 0,
             has_packages: false,
+            is_task: self.abandon_after().is_some(),
             spawned: 0,
             cron_jobs: 0,
             mistakes: Vec::new(),
@@ -79,6 +80,7 @@ struct Check {
     members: usize,
     files: usize,
     has_packages: bool,
+    is_task: bool,
     /// The sum of the `max_children` so far.
     spawned: u32,
     cron_jobs: usize,

@@ -89,6 +89,11 @@ impl ProcessSpec {
         self.image.is_some() && self.command.program.is_empty() && self.command.args.is_empty()
     }
 
+    /// The spec key `args`, which is empty if it is not set.
+    pub fn image_args(&self) -> &[String] {
+        self.image.as_ref().and_then(|image| image.args.as_deref()).unwrap_or_default()
+    }
+
     /// Whether the files of `new` can replace those of this spec without a restart. That is so if the only files that
     /// differ have `reload = true` in both specs.
     pub fn only_reloads_files_for(&self, new: &Self) -> bool {
@@ -109,6 +114,17 @@ impl ProcessSpec {
         }
         if image.mounts.len() > MAX_MOUNTS {
             return Some(("mounts", format!("a container may have at most {MAX_MOUNTS} mounts")));
+        }
+        if self.image_args().iter().any(|arg| arg.contains('\0')) {
+            return Some(("args", "an argument cannot contain a NUL character".into()));
+        }
+        if let Some(Mount { from, .. }) =
+            image.mounts.iter().find(|one| one.is_own && self.reloaded_files.contains(&one.from))
+        {
+            return Some((
+                "mounts",
+                format!("a reload replaces {from:?}, but its mount would keep the old file: mount its folder"),
+            ));
         }
         let in_mounts = || image.mounts.iter().find_map(Mount::mistake).map(|what| ("mounts", what));
         image.archive.mistake().map(|what| ("image", what)).or_else(in_mounts)
@@ -201,9 +217,14 @@ impl Package {
 
 impl Mount {
     fn mistake(&self) -> Option<String> {
-        let is_whole =
-            |path: &str| is_plain_path(path) && path.starts_with('/') && path.split('/').all(|part| part != "..");
-        if !is_whole(&self.from) || !is_whole(&self.to) {
+        let is_straight = |path: &str| is_plain_path(path) && path.split('/').all(|part| part != "..");
+        let is_whole = |path: &str| is_straight(path) && path.starts_with('/');
+        if self.is_own && (!is_straight(&self.from) || self.from.starts_with('/') || !is_whole(&self.to)) {
+            Some(
+                "expected a path below the child's own folder and a whole path, such as \"app.conf:/etc/app.conf\""
+                    .into(),
+            )
+        } else if !self.is_own && (!is_whole(&self.from) || !is_whole(&self.to)) {
             Some("a mount needs whole paths on both sides, such as \"/srv/data:/data\"".into())
         } else {
             self.to.split('/').all(str::is_empty).then(|| "a mount cannot replace / of the container".into())

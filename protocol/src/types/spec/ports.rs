@@ -79,7 +79,7 @@ impl ProcessSpec {
     pub fn port_at(&self, port: &NamedPort, path: &Path) -> Option<u16> {
         // With `count = "every_node"`, each child is named after its node. Even if that name is a number, it is no pool
         // index and must not be added to the port.
-        if self.on_every_node { port.number } else { port.number_at(path) }
+        if self.on_every_node || self.same_port { port.number } else { port.number_at(path) }
     }
 
     /// Whether the spec has the key `port` or `ports`.

@@ -97,7 +97,9 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> b
     let mut warn = |key: &str, what: Option<String>| {
         warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
     };
-    warn("command", command(&spec.command));
+    let count = if spec.same_port { 1 } else { count };
+    warn("command", command(&spec.command, spec));
+    warn("args", literal_word(&spec.command.program, spec.image_args(), spec));
     warn("command", daemons::warning(&spec.command));
     warn("port", spec.port.and_then(|first| lent_port(first, count)));
     warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?, count)));
@@ -106,10 +108,10 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> b
     warn("cron", spec.cron().and_then(|schedule| long_step(&schedule.cron)));
     warn("cpu", spec.resource_limits().millicores.and_then(cores));
     if let Ready::Exec { command: probe, .. } = &spec.ready {
-        warn("ready.exec", command(probe));
+        warn("ready.exec", command(probe, spec));
     }
     if let Some(LivenessCheck::Exec(probe)) = spec.alive.as_ref().map(|alive| &alive.check) {
-        warn("alive.exec", command(probe));
+        warn("alive.exec", command(probe, spec));
     }
     warn("cwd", spec.cwd.as_deref().and_then(path));
     for (name, value) in &spec.env {
@@ -120,7 +122,12 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> b
     warnings
 }
 
-fn command(Command { program, args }: &Command) -> Option<String> {
+fn command(Command { program, args }: &Command, spec: &ProcessSpec) -> Option<String> {
+    if spec.image.is_some() && program.starts_with('-') {
+        return Some(format!(
+            "replaces the image's entry point too, so {program:?} is taken as a program: use the key args"
+        ));
+    }
     let words: Vec<&str> = program.split_whitespace().collect();
     // Warns if the program looks like a whole command line. A blank alone is not enough, because a path such as
     // "/opt/My App/run" has one too.
@@ -130,20 +137,40 @@ fn command(Command { program, args }: &Command) -> Option<String> {
             "{program:?} is taken as the name of one program, because no shell is involved: write {words:?}"
         ));
     }
+    let is_expanded = spec.expand_env && program.contains('$');
+    path(program).filter(|_| !is_expanded).or_else(|| literal_word(program, args, spec))
+}
+
+/// Warns about an argument that only a shell or `expand_env` would replace.
+fn literal_word(program: &str, args: &[String], spec: &ProcessSpec) -> Option<String> {
     let is_shell =
         |name: &str| ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "ssh"].contains(&name);
-    let runs_shell = args.iter().chain([program]).any(|word| word.rsplit('/').next().is_some_and(is_shell));
-    let needs_shell = |word: &&String| {
-        ["~/", "$HOME", "${"].iter().any(|start| word.starts_with(start))
-            || ["$PORT", "${PORT}", "$(PORT)", "$PANDO_", "${PANDO_"].iter().any(|name| word.contains(name))
-            || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str())
+    if args.iter().map(String::as_str).chain([program]).any(|word| word.rsplit('/').next().is_some_and(is_shell)) {
+        return None;
+    }
+    let is_variable = |rest: &str| {
+        let name = rest
+            .trim_start_matches(['{', '('])
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .next()
+            .unwrap_or_default();
+        let may_be_in_file = !spec.variable_files.is_empty() && name.starts_with(|c: char| c.is_ascii_uppercase());
+        may_be_in_file
+            || name == "PORT"
+            || name.starts_with("PANDO_")
+            || spec.env.contains_key(name)
+            || spec.env_files.contains_key(name)
     };
-    let literal = args.iter().find(needs_shell).filter(|_| !runs_shell);
-    path(program).or(literal.map(|word| {
-        format!(
-            "passes {word:?} on as it is, because no shell is involved: use [\"sh\", \"-c\", \"...\"] if you need one"
-        )
-    }))
+    args.iter().find_map(|word| {
+        let has_variable =
+            word.starts_with("$HOME") || word.starts_with("${") || word.split('$').skip(1).any(is_variable);
+        let advice = if word.starts_with("~/") || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str()) {
+            "use [\"sh\", \"-c\", \"...\"] if you need one"
+        } else {
+            (has_variable && !spec.expand_env).then_some("set expand_env = true to replace variables")?
+        };
+        Some(format!("passes {word:?} on as it is, because no shell is involved: {advice}"))
+    })
 }
 
 fn lent_port(first: u16, count: u32) -> Option<String> {

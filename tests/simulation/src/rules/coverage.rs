@@ -171,5 +171,6 @@ fn is_of_mail(kind: EventKind) -> bool {
             | EventKind::ScheduleDisturbed
             | EventKind::StateSet
             | EventKind::MessagesRetried
+            | EventKind::CommandExecuted
     )
 }

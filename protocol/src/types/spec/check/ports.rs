@@ -9,6 +9,10 @@ use crate::types::spec::{MAX_NETWORKS, MAX_PORTS, NamedPort, PLAIN_PORT, Process
 impl Check {
     /// Checks the ports and the service of a child. `count` is the number of workers if the child is a pool.
     pub(super) fn ports(&mut self, at: &Path, spec: &ProcessSpec, count: Option<u32>) {
+        if spec.same_port {
+            self.same_port(at, spec, count.is_some() && !spec.on_every_node);
+        }
+        let count = count.map(|count| if spec.same_port { 1 } else { count });
         if let Some(port) = spec.port {
             self.fixed_port(at, "port", port, count);
             if spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT") {
@@ -39,6 +43,26 @@ impl Check {
             self.service(at, service, spec);
         } else if !spec.allowed_clients.is_empty() || spec.proxy_protocol.is_some() {
             self.refuse(at, "service", "allow and proxy_protocol need a service: give it a port");
+        }
+    }
+
+    fn same_port(&mut self, at: &Path, spec: &ProcessSpec, is_pool: bool) {
+        if !is_pool {
+            self.refuse(
+                at,
+                "same_port",
+                "only the workers of a pool share a port: give count a number, or remove this key",
+            );
+        } else if spec.all_ports().all(|port| port.number.is_none()) {
+            self.refuse(
+                at,
+                "same_port",
+                "the pool has no fixed port: add one, such as port = 8080, or remove this key",
+            );
+        } else if let Some(group) = &self.colocated_by {
+            let what =
+                format!("each worker needs its own node, but {group} keeps them on one: set colocate = false there");
+            self.refuse(at, "same_port", what);
         }
     }
 

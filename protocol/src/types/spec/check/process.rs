@@ -5,7 +5,10 @@ use std::time::Duration;
 use super::{Check, Written};
 use crate::types::ids::Path;
 use crate::types::spec::files::MAX_TREE_FILES;
-use crate::types::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
+use crate::types::spec::{
+    Attempts, Command, Label, LivenessCheck, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown,
+    expand_variables,
+};
 
 /// Each file of a log must hold the longest line, and a search by time may have to read the whole log.
 const LOG_SIZES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 30;
@@ -31,6 +34,9 @@ impl Check {
             self.refuse(at, "env_file", what);
         }
         self.environment(at, spec);
+        if spec.expand_env {
+            self.references(at, spec);
+        }
         if spec.cwd.as_deref().is_some_and(leaves_its_folder) {
             let what =
                 "leaves the child's own folder by ..: a relative path stays below it; write the whole path, from /";
@@ -58,6 +64,9 @@ impl Check {
         }
         if spec.is_attached && spec.abandon_after().is_none() {
             self.refuse(at, "", "only a task can pass its input and output on to a client");
+        }
+        if spec.exec.is_some() && !(spec.is_attached && self.is_task) {
+            self.refuse(at, "", "only a task with a client can run like another child: use `pando exec`");
         }
         if spec.sends_to.len() > MAX_SENDS_TO {
             let what =
@@ -93,10 +102,32 @@ impl Check {
         self.on_disconnect(at, spec);
     }
 
+    /// Checks the syntax of the references that `expand_env` replaces.
+    fn references(&mut self, at: &Path, spec: &ProcessSpec) {
+        let mut commands = vec![("command", &spec.command)];
+        if let Ready::Exec { command, .. } = &spec.ready {
+            commands.push(("ready.exec", command));
+        }
+        if let Some(LivenessCheck::Exec(command)) = spec.alive.as_ref().map(|alive| &alive.check) {
+            commands.push(("alive.exec", command));
+        }
+        let words = commands
+            .into_iter()
+            .flat_map(|(key, one)| one.args.iter().chain([&one.program]).map(move |word| (key, word)));
+        let mut words = words.chain(spec.image_args().iter().map(|word| ("args", word)));
+        if let Some((key, what)) =
+            words.find_map(|(key, word)| Some((key, expand_variables(word, |_| Some("")).err()?)))
+        {
+            self.refuse(at, key, what);
+        }
+    }
+
     fn environment(&mut self, at: &Path, spec: &ProcessSpec) {
         let environment: usize =
             spec.env.iter().chain(&spec.env_files).map(|(name, value)| name.len() + value.len() + 2).sum();
-        let bytes = environment + command_bytes(&spec.command);
+        let bytes = environment
+            + command_bytes(&spec.command)
+            + spec.image_args().iter().map(|arg| arg.len() + 1).sum::<usize>();
         if bytes > MAX_COMMAND_BYTES {
             let what = format!(
                 "command and env take {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed; pass a file instead"

@@ -1,0 +1,167 @@
+//! Parses a file of variables in the format of systemd, Docker and the dotenv libraries. References such as `$NAME` are
+//! not expanded.
+
+use crate::types::spec::MAX_COMMAND_BYTES;
+
+const LINE_ENDS: [char; 2] = ['\n', '\r'];
+
+/// The content of a file of the spec key `env_file`. Errors and warnings never quote a line, which may hold a secret.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct VariableFile {
+    /// The names and values, in their order.
+    pub variables: Vec<(String, String)>,
+    /// The first line of each kind that other tools would read differently.
+    pub warnings: Vec<String>,
+}
+
+impl VariableFile {
+    /// Reads a file. An error gives the number of the invalid line.
+    pub fn parse(content: &[u8]) -> Result<Self, String> {
+        if content.len() > MAX_COMMAND_BYTES {
+            return Err("it is larger than 64 KiB: split it, or let the program read it".into());
+        }
+        if content.contains(&0) {
+            return Err("it has NUL bytes, as UTF-16 does: save it as UTF-8".into());
+        }
+        let is_utf8 = str::from_utf8(content).is_ok();
+        let text = String::from_utf8_lossy(content).trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        let (mut file, mut rest, mut seen) = (Self::default(), text.trim_start(), Vec::new());
+        while !rest.is_empty() {
+            let at_line =
+                |what| format!("line {} {what}", text[..text.len() - rest.len()].matches(LINE_ENDS).count() + 1);
+            let (variable, after) =
+                entry(rest).map_err(|why| [&[at_line(why)], &file.warnings[..]].concat().join("; "))?;
+            if let Some((_, value)) = &variable {
+                if !is_utf8 && value.contains(char::REPLACEMENT_CHARACTER) {
+                    return Err(at_line("is not UTF-8: save the file as UTF-8"));
+                }
+                if let Some(what) = surprise(rest, value).filter(|what| !seen.contains(what)) {
+                    seen.push(what);
+                    file.warnings.push(at_line(what));
+                }
+            }
+            file.variables.extend(variable);
+            rest = after.trim_start();
+        }
+        Ok(file)
+    }
+}
+
+/// What the author may not expect of the entry at the beginning of `text`, which has this value.
+fn surprise(text: &str, value: &str) -> Option<&'static str> {
+    match text.split_once('=')?.1.trim_start().chars().next()? {
+        '\'' => None,
+        first if first != '"' && value.ends_with('\\') => {
+            Some("ends in a backslash, which does not continue it: write the value on one line, or in quotes")
+        }
+        _ => value
+            .contains("${")
+            .then_some("has a ${NAME}, which is not expanded: write the value, or use single quotes"),
+    }
+}
+
+type Variable = (String, String);
+
+/// The variable at the beginning of a text, or `None` for a comment. Also returns the text after it.
+fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
+    let (line, after_line) = text.split_once(LINE_ENDS).unwrap_or((text, ""));
+    if line.starts_with(['#', ';']) {
+        return Ok((None, after_line));
+    }
+    let (before, plain) = line.split_once('=').ok_or("has no =: write NAME=VALUE")?;
+    let exported =
+        before.strip_prefix("export").filter(|name| name.starts_with([' ', '\t']) && !name.trim().is_empty());
+    let name = exported.unwrap_or(before).trim();
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
+        return Err("has no valid name: use letters, digits and _");
+    }
+    if name.starts_with("PANDO_") {
+        return Err("has a name that begins with PANDO_, which is reserved");
+    }
+    let value = text[before.len() + 1..].trim_start_matches([' ', '\t']);
+    let (value, after) = match value.chars().next() {
+        Some(quote @ ('"' | '\'')) => quoted(&value[1..], quote)?,
+        _ => {
+            let comment = [" #", "\t#"].iter().filter_map(|start| plain.find(start)).min();
+            (plain[..comment.unwrap_or(plain.len())].trim().to_owned(), after_line)
+        }
+    };
+    Ok((Some((name.to_owned(), value)), after))
+}
+
+/// Returns the value up to its closing quote, and the text after that line. Escapes work only in double quotes.
+fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
+    let mut value = String::new();
+    let mut chars = text.chars();
+    loop {
+        match chars.next().ok_or("begins a quoted value that never ends")? {
+            c if c == quote => break,
+            '\\' if quote == '"' => match chars.next() {
+                Some('n') => value.push('\n'),
+                Some(c @ ('"' | '\\' | '$' | '`')) => value.push(c),
+                other => value.extend(['\\'].into_iter().chain(other)),
+            },
+            c => value.push(c),
+        }
+    }
+    let (rest, after) = chars.as_str().split_once(LINE_ENDS).unwrap_or((chars.as_str(), ""));
+    let is_over = rest.trim().is_empty() || rest.trim_start().starts_with('#');
+    if is_over {
+        Ok((value, after))
+    } else {
+        Err("goes on after its closing quote: put the whole value into the quotes")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_people_write_them() {
+        let file = "\u{feff}# a comment\r\n\r\nexport A=1\r\n  B = two words # why\nC=\"x\\n\\\"y\\\" # \\d\"\n; old\n\
+                    D='$HOME\nand more'  # why\nE=\nexport=a#b=c";
+        let expected = [
+            ("A", "1"),
+            ("B", "two words"),
+            ("C", "x\n\"y\" # \\d"),
+            ("D", "$HOME\nand more"),
+            ("E", ""),
+            ("export", "a#b=c"),
+        ];
+        assert_eq!(
+            VariableFile::parse(file.as_bytes()).unwrap().variables,
+            expected.map(|(name, value)| (name.into(), value.into()))
+        );
+    }
+
+    #[test]
+    fn a_line_may_end_in_cr_and_only_a_comment_may_have_another_encoding() {
+        let file = VariableFile::parse(b"# gr\xf6\xdfe\rA=1\rB='x\ry'\rC=3 # \xe9\r").unwrap();
+        assert_eq!(
+            file.variables,
+            [("A", "1"), ("B", "x\ry"), ("C", "3")].map(|(name, value)| (name.into(), value.into()))
+        );
+        assert!(VariableFile::parse(b"A=1\rB=\xe9").unwrap_err().starts_with("line 2 is not UTF-8"));
+        assert!(VariableFile::parse(b"\xff\xfeA\0=\0").unwrap_err().contains("UTF-16"));
+    }
+
+    #[test]
+    fn continued_lines_and_references_keep_their_text_and_get_one_warning_each() {
+        let file = VariableFile::parse(b"A='${X}'\nB=-Xmx1g \\\n-Dmode=prod\nC=\"${A}\"\nD=${A}").unwrap();
+        assert_eq!(
+            Vec::from_iter(file.variables.iter().map(|(_, value)| value)),
+            ["${X}", "-Xmx1g \\", "prod", "${A}", "${A}"]
+        );
+        assert_eq!(Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])), ["line 2 end", "line 4 has"]);
+    }
+
+    #[test]
+    fn a_mistake_names_its_line_and_no_value() {
+        for bad in ["secret", "A B=secret", "A=\"secret", "A='secret' more", "PANDO_A=secret"] {
+            let why = VariableFile::parse(format!("A=1\n\n{bad}\n").as_bytes()).unwrap_err();
+            assert!(why.starts_with("line 3 ") && !why.contains("secret"), "{why}");
+        }
+    }
+}

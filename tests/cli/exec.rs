@@ -1,0 +1,84 @@
+//! `pando exec`, and variables in commands.
+
+use pando_tests::cluster::{Cluster, Options, SOON};
+use pando_tests::terminal::Terminal;
+use pando_tests::wait::wait_until;
+
+use super::health_checks::shows;
+use super::{Ran, pando, spec_file};
+
+/// A voter and agents that follow the newest rules.
+pub async fn start(agents: usize) -> Cluster {
+    let cluster = Cluster::with(Options { voters: 1, agents, ..Options::default() }).await;
+    let is_raised = |row: &pando_protocol::view::ClusterRow| row.rules == Some(pando_supervision::RULES);
+    wait_until("the rules", SOON, async || cluster.status().await, is_raised).await;
+    cluster
+}
+
+/// Runs a script like `/t/a`.
+pub fn exec(cluster: &Cluster, script: &str) -> Ran {
+    Ran::of(&cluster.cli(&["exec", "-n", "t/a", "--", "sh", "-c", script]))
+}
+
+/// Checks that keys, the window's size and Ctrl-C reach a command that runs like `/t/a`.
+pub fn use_terminal(cluster: &Cluster) {
+    let script =
+        "stty size </dev/tty; read word; echo got $word; until stty size | grep '30 90'; do sleep 0.05; done; exec cat";
+    let mut terminal = Terminal::run(&mut cluster.cli_command(&["exec", "t/a", "--", "sh", "-c", script]), 34, 110);
+    let sees = |terminal: &Terminal, text: &str| terminal.wait_for(text, SOON, |screen| screen.contains(text));
+    sees(&terminal, "34 110");
+    terminal.press("hello\r");
+    sees(&terminal, "\ngot hello");
+    terminal.resize(30, 90);
+    sees(&terminal, "30 90");
+    terminal.press("cat\r");
+    sees(&terminal, "cat\ncat");
+    terminal.press("\x03");
+    assert_eq!(terminal.ends(SOON).code(), Some(130), "{}", terminal.text());
+}
+
+#[tokio::test]
+async fn a_command_runs_like_its_child_and_leaves_only_an_event() {
+    let cluster = start(1).await;
+    spec_file(&cluster, ".env", "B=file");
+    let keys =
+        "command = ['sleep', 'infinity']\ncount = 1\nport = 8123\nenv.A = 'spec'\nenv_file = '.env'\nfiles = ['.env']";
+    spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\nid = 'a'\n{keys}"));
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    let expected = format!("spec file 8123 /t/a/0 {}\n", cluster.home("/t/a/0").await);
+    assert_eq!(
+        exec(&cluster, "echo $A $B $PORT $PANDO_PATH $PANDO_NODE | tee kept; exit 3").with_code(3).stdout,
+        expected
+    );
+    pando(&cluster, "exec -n t/a -- no-such-program").with_code(127);
+    assert!(pando(&cluster, "exec -n t -- true").stderr.contains("no child with a program"));
+    use_terminal(&cluster);
+
+    pando(&cluster, "stop t/a").with_code(0);
+    shows(&cluster, "events", "/t/a/0 ended").await;
+    assert_eq!(exec(&cluster, "cat kept").with_code(0).stdout, expected);
+    let events = pando(&cluster, "events --after 0").stdout;
+    assert!(events.contains("runs \"sh\" like /t/a/0"), "{events}");
+    let task = events.split_whitespace().find(|word| word.starts_with("/exec-") && word.ends_with("/task")).unwrap();
+    assert_eq!(pando(&cluster, &format!("logs {task}")).stdout, "");
+}
+
+#[tokio::test]
+async fn a_variable_in_a_command_stays_one_argument_and_must_be_set() {
+    let cluster = start(0).await;
+    spec_file(&cluster, ".env", "A=two words\nB=x \\\n");
+    let apply = |word| {
+        let keys = "expand_env = true\njob = true\nenv_file = '.env'\nfiles = ['.env']\nenv.C = 'c'";
+        spec_file(
+            &cluster,
+            "t.toml",
+            &format!("name = 't'\n[[children]]\nid = 'a'\n{keys}\ncommand = ['printf', '<%s>', '{word}', '$$A']"),
+        );
+        pando(&cluster, "apply t.toml --wait")
+    };
+    assert!(apply("${A}:$C").with_code(0).stderr.contains("line 2 ends in a backslash"));
+    shows(&cluster, "logs t/a", "<two words:c><$A>").await;
+    shows(&cluster, "logs t/a", "line 2 ends in a backslash").await;
+    apply("$D").with_code(1);
+    shows(&cluster, "history t/a", "$D, which is not set").await;
+}
