@@ -230,6 +230,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && !node.drained
         && room
         && (!process.spec.on_every_node || path.name() == name.as_str())
+        && process.spec.exec.as_ref().is_none_or(|exec| exec.node.as_ref() == Some(name))
         && process.spec.place.require.iter().all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
         && node.too_old_for(&process.spec).is_none()
