@@ -67,7 +67,7 @@ pub async fn until<T>(
             Err(_) => {}
         }
         if Instant::now() + PAUSE > deadline {
-            let error = anyhow!(sentences::gave_up(what, limit, &last_seen));
+            let error = anyhow!(sentences::gave_up(what, deadline - started, &last_seen));
             return Err(Failure { code: Some(code), error: Some(error) });
         }
         let line = format!("waiting for {what} ({}): {last_seen}", human::duration(started.elapsed()));
@@ -236,6 +236,21 @@ mod tests {
             failure.error.unwrap().to_string(),
             "gave up waiting for /shop after 3.0 s; last seen: 1 of 2 ready; missing: /shop/web waits for a node with disk=ssd"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_an_extended_wait_names_the_whole_time() {
+        let started = Instant::now();
+        let waited = until::<()>("/shop", started, Duration::from_secs(3), async || {
+            let is_updating = started.elapsed() <= Duration::from_secs(5);
+            Ok(if is_updating {
+                WaitProgress::UnderWay("updating".into())
+            } else {
+                WaitProgress::NotYet("short".into())
+            })
+        });
+        let error = waited.await.unwrap_err().error.unwrap();
+        assert_eq!(error.to_string(), "gave up waiting for /shop after 8.0 s; last seen: short");
     }
 
     #[tokio::test(start_paused = true)]

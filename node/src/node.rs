@@ -210,6 +210,7 @@ fn serve_api(
             resources.disk.clone(),
         );
         tasks.spawn(until_stopped(stop, identify));
+        tasks.spawn(until_stopped(stop, api.clone().follow_revoked_nodes(control.clone())));
         tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
         let follow =
             pando_node_api::file_upkeep::run(resources.files.clone(), resources.disk.clone(), control, freshness);

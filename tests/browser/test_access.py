@@ -1,6 +1,8 @@
 """Who gets in, and what they may do."""
 
 from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Event, Thread
 from urllib.parse import urlsplit
 
 from grove import wait_until
@@ -67,6 +69,32 @@ def test_a_token_logs_in_until_it_is_revoked(grove, page):
     page.log_in(address, token)
     grove.run("token", "revoke", "on-call")
     page.shows("Log in", "h1")
+
+
+def test_the_page_follows_a_proxy_to_a_login_on_another_origin(grove, page):
+    base, cookie = session(grove.link)
+    has_ended = Event()
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self):
+            if has_ended.is_set():
+                status, headers, text = 302, [("Location", grove.page_of("n1") + "login")], ""
+            else:
+                answer = fetch(base + self.path[1:], headers=cookie)
+                status, headers, text = answer.status, answer.getheaders(), answer.text
+            self.send_response(status)
+            for name, value in headers:
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        Thread(target=proxy.serve_forever, daemon=True).start()
+        page.open(f"http://127.0.0.1:{proxy.server_port}/nodes")
+        page.shows("Live", "#age")
+        has_ended.set()
+        page.shows("Log in", "h1")
+        proxy.shutdown()
 
 
 def test_bad_requests_are_refused_and_change_nothing(grove, app):

@@ -122,6 +122,10 @@ async fn bad_backups_and_wrong_targets_are_refused_before_anything_changes() {
         refused("restore bad", 2, why);
     }
     assert_eq!(cluster.tree().await, []);
+    assert!(
+        std::process::Command::new("gzip").arg("-k").arg(cluster.folder().join("good")).status().unwrap().success()
+    );
+    refused("restore good.gz", 2, "`zcat FILE | pando cluster snapshot restore -`");
     pando(&cluster, "cluster snapshot restore good").with_code(0);
     cluster.whole("/t").await;
 }

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use pando_tests::cluster::Cluster;
+use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::programs;
+use pando_tests::wait::wait_until;
 
 use super::{Ran, one_node, pando, spec_file};
 
@@ -146,4 +147,16 @@ async fn a_cluster_that_does_not_answer_ends_with_3() {
     cluster.node("n1").kill();
     let ran = pando(&cluster, "tree").with_code(3);
     assert!(ran.stderr.contains("no node of the cluster was reached"), "{ran:#?}");
+}
+
+#[tokio::test]
+async fn a_new_cluster_names_the_voter_that_it_waits_for() {
+    // `true` runs in place of the node.
+    let prefix = |node: &str| if node == "n3" { vec!["true".to_owned()] } else { Vec::new() };
+    let cluster = Cluster::prepare(&Options { voters: 3, agents: 1, prefix, ..Options::default() });
+    for node in ["n1", "n4"] {
+        let ask = async || super::roles::pando_as(&cluster, "admin", node, "node ls");
+        let ran = wait_until("the name", SOON, ask, |ran| ran.stderr.contains("all its voters: start n3,")).await;
+        assert!(!ran.with_code(3).stderr.contains("majority"));
+    }
 }

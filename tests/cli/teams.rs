@@ -1,7 +1,10 @@
 //! People with their own names and roles, revoked certificates, warnings of expiry, and the dashboard behind a proxy.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use pando_protocol::client::identity::Identity;
+use pando_protocol::client::quic;
 use pando_tests::cluster::{Cluster, Options, SOON, repository};
 use pando_tests::wait::wait_until;
 
@@ -53,6 +56,8 @@ async fn an_operator_steers_under_their_own_name_but_runs_no_new_program() {
     assert!(!pando_as(&cluster, "olga", "n1", "spec t").with_code(0).stdout.contains("swordfish"));
     pando_as(&cluster, "anna", "n1", "token create night --role operator").with_code(0);
     assert_eq!(pando(&cluster, "token ls --output json").json()[0]["role"], "operator");
+    assert_eq!(pando(&cluster, "token ls --output json").json()[0]["created_by"], "anna");
+    assert!(pando(&cluster, "token ls").stdout.trim_end().ends_with("anna"));
     let events = pando(&cluster, "events --after 0").stdout;
     assert!(events.contains("(by olga)") && events.contains("role operator (by anna)"), "{events}");
 }
@@ -79,10 +84,95 @@ async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_
     cluster.node("n1").start();
     cluster.all_up().await;
     assert_eq!(pando(&cluster, "certs revoked --output json").json()[0]["name"], "anna");
-    assert!(pando(&cluster, "certs renew --ca ca --nodes").with_code(0).stderr.contains("anna is not renewed"));
+    for line in ["certs renew --ca ca --nodes", "certs renew --ca ca"] {
+        let ran = pando(&cluster, line).with_code(0);
+        assert!(ran.stderr.contains("anna is not renewed") && ran.stdout.contains("viewer eve"), "{ran:#?}");
+    }
+    let unasked = pando_as(&cluster, "anna", "n1", "certs renew --ca ca").with_code(4);
+    assert!(unasked.stdout.is_empty() && unasked.stderr.contains("name the folders"), "{unasked:#?}");
     pando_as(&cluster, "anna", "n1", "tree").with_code(4);
     pando(&cluster, "certs renew --ca ca anna").with_code(0);
     pando_as(&cluster, "anna", "n2", "tree").with_code(0);
+}
+
+#[test]
+fn a_ca_without_a_cluster_renews_all_folders_and_warns_of_revoked_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |line: &str| {
+        let mut command = Command::new(pando_tests::programs::folder().join("pando"));
+        command.env_clear().env("PANDO_HOME", folder.path()).current_dir(folder.path());
+        Ran::of(&command.args(line.split(' ')).output().unwrap()).with_code(0)
+    };
+    run("certs --ca ca --viewer eve");
+    let ran = run("certs renew --ca ca");
+    assert!(ran.stdout.contains("viewer eve") && ran.stderr.contains("are renewed too"), "{ran:#?}");
+}
+
+/// Connects to a node, and returns why that closes the connection, if it soon does.
+async fn reason_of_refusal(identity: &Identity, cluster: &Cluster, node: &str) -> Option<String> {
+    let (server, limit) = (identity.server_name(&node.parse().unwrap()), Duration::from_secs(2));
+    let endpoint = quic::bind_dialler(identity, &quic::Tuning::lan()).unwrap().endpoint;
+    let connection = quic::dial(&endpoint, cluster.address(node), &server, limit).await.ok()?;
+    tokio::time::timeout(limit, connection.closed()).await.ok().map(|lost| quic::describe(&lost))
+}
+
+async fn stop_and_remove(cluster: &mut Cluster, node: &str) {
+    cluster.node(node).kill();
+    let remove = async || pando(cluster, &format!("node remove {node}"));
+    wait_until("the removal", SOON, remove, |ran| ran.code == Some(0)).await;
+}
+
+#[tokio::test]
+async fn a_removed_and_revoked_node_is_refused_by_voters_and_agents_until_it_has_a_new_certificate() {
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 2, ..Options::default() }).await;
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules >= Some(8)).await;
+    assert!(pando(&cluster, "certs revoke n1").with_code(4).stderr.contains("members remove n1"));
+    stop_and_remove(&mut cluster, "n3").await;
+    assert!(!pando(&cluster, "certs revoke n3").with_code(0).stderr.contains("warning"));
+    cluster.node("n3").start();
+    let log = cluster.node("n3").log();
+    let read_log = async || std::fs::read_to_string(&log).unwrap();
+    wait_until("the reason in the log", SOON, read_log, |text| text.contains("n3 was revoked")).await;
+    let identity = Identity::load(&cluster.folder().join("n3/identity")).unwrap();
+    for restarts in [false, true] {
+        for node in ["n1", "n2"] {
+            if restarts {
+                cluster.node(node).kill();
+                cluster.node(node).start();
+            }
+            let dial = async || reason_of_refusal(&identity, &cluster, node).await.unwrap_or_default();
+            wait_until("the refusal", SOON, dial, |why| why.contains("n3 was revoked")).await;
+        }
+    }
+    assert_eq!(cluster.node_rows().await.len(), 2);
+    pando(&cluster, "certs renew --ca ca n3/identity").with_code(0);
+    cluster.all_up().await;
+}
+
+#[tokio::test]
+async fn older_rules_refuse_to_revoke_a_removed_node_and_record_no_creator() {
+    let own_flags = |node: &str| if node == "n1" { vec!["--hold-rules".into(), "7".into()] } else { Vec::new() };
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, own_flags, ..Options::default() }).await;
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(7)).await;
+    stop_and_remove(&mut cluster, "n2").await;
+    assert!(pando(&cluster, "certs revoke n2").with_code(4).stderr.contains("finish the upgrade"));
+    pando(&cluster, "token create ci --role viewer").with_code(0);
+    assert!(pando(&cluster, "token ls").stdout.trim_end().ends_with("unknown"));
+}
+
+#[tokio::test]
+async fn typos_in_a_revoked_name_and_in_the_path_of_a_token_are_pointed_out() {
+    let cluster = cluster_with(&["t"]).await;
+    pando(&cluster, "certs --ca ca --named-admin anna --operator olga=far/away").with_code(0);
+    pando_as(&cluster, "far/away", "n1", "restart /t/web").with_code(0);
+    for (typo, advice) in [("ana", "`pando certs revoke anna`"), ("ogla", "`pando certs revoke olga`")] {
+        assert!(pando(&cluster, &format!("certs revoke {typo}")).with_code(1).stderr.contains(advice));
+    }
+    assert!(pando(&cluster, "certs revoke zoe").with_code(0).stderr.contains("check the spelling"));
+    for (name, path, warns) in [("a", "/t/web", false), ("b", "/t/wbe", true), ("c", "/ap/paymnts", true)] {
+        let ran = pando(&cluster, &format!("token create {name} --role viewer --path {path}")).with_code(0);
+        assert_eq!(ran.stderr.contains("check --path"), warns, "{ran:#?}");
+    }
 }
 
 #[tokio::test]

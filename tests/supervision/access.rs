@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use pando_protocol::ids::ClientId;
+use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::on_demand::OnDemand;
+use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Restart;
 use pando_protocol::token::{MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRole};
 use pando_simulation::rules::load::Load;
 use pando_simulation::rules::specs::{path, permanent, process, tree};
 use pando_simulation::rules::world::World;
+use pando_supervision::command::ReportedLeadership;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::state::events::{EVENTS_KEPT, OLDER_KEPT};
 use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply, report};
@@ -29,6 +31,7 @@ fn the_name_of_a_token_is_free_again_once_it_has_expired_or_was_revoked() {
         [(hash(4), 2 * DAY)]
     );
     assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
+    assert_eq!(Vec::from_iter(cluster.head.token_creators.clone()), [(hash(4), "ada".into())]);
     let by_ada = cluster.events.values().filter(|event| event.by.as_deref() == Some("ada"));
     let (created, revoked) = (EventKind::TokenCreated, EventKind::TokenRevoked);
     assert_eq!(by_ada.map(|event| event.kind).collect::<Vec<_>>(), [created, created, revoked, created]);
@@ -53,6 +56,48 @@ fn each_of_many_events_names_its_author() {
         apply(&mut cluster, at(0), by_ada(number.into(), create(&format!("t{number}"), number))).outcome.unwrap();
     }
     assert_eq!(cluster.events.values().filter(|event| event.by.as_deref() == Some("ada")).count(), 40);
+}
+
+#[test]
+fn a_node_can_be_revoked_only_after_it_has_left_the_nodes_and_the_voters() {
+    let mut world = World::new(&["n1"]);
+    let node: NodeName = "n1".parse().unwrap();
+    let is_refused = |world: &mut World| {
+        matches!(world.change(Change::Token(revocation("n1", 0))), Err(Rejection::WrongNodeState { .. }))
+    };
+    world.lose("n1");
+    assert!(is_refused(&mut world));
+    world.change(Change::remove_node(node.clone(), false)).unwrap();
+    world.command(Command::Stand(ReportedLeadership { leader: None, members: [(node.clone(), true)].into() }));
+    assert!(is_refused(&mut world));
+    world.command(Command::Stand(ReportedLeadership::default()));
+    assert!(!is_refused(&mut world) && world.sim.cluster.head.revoked_nodes.contains_key(&node));
+}
+
+#[test]
+fn version_8_refuses_a_fast_clock_and_corrects_a_revocation_that_was_made_with_one() {
+    let mut cluster = Cluster::default();
+    let steps = story_of_revocations().into_iter().map(|(stamp, command)| {
+        let is_accepted = apply(&mut cluster, stamp, command).outcome.is_ok();
+        (is_accepted, cluster.head.revoked.values().sum::<u64>(), cluster.head.revoked_nodes.values().sum::<u64>())
+    });
+    let (fast, right) = (DAY + DAY / 12, DAY + 60_000);
+    assert_eq!(
+        steps.skip(2).collect::<Vec<_>>(),
+        [(true, fast, 0), (true, fast, 0), (false, fast, 0), (true, right, right), (true, right, right)]
+    );
+}
+
+/// A name is revoked with clocks that are ahead, before and after the switch from version 7.
+pub fn story_of_revocations() -> Vec<(Stamp, Command)> {
+    let revoke = |sequence, ahead| by_ada(sequence, revocation("eve", DAY + ahead));
+    let before = [Command::RaiseRules(7), revoke(1, DAY / 12), revoke(2, 0)];
+    let after = [Command::RaiseRules(RULES), revoke(3, 60_001), revoke(4, 60_000), revoke(5, 0)];
+    before.into_iter().chain(after).map(|command| (at(DAY), command)).collect()
+}
+
+fn revocation(name: &str, now: u64) -> TokenChange {
+    TokenChange::RevokeCertificates { name: name.parse().unwrap(), now }
 }
 
 /// A name is taken, expires, is revoked and is used again.

@@ -7,6 +7,7 @@ use pando_protocol::ids::{ClusterId, Path};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::token::{TokenChange, TokenHash, TokenRole};
 use pando_simulation::mail::sim::at;
 use pando_simulation::mail::story::Story;
 use pando_simulation::rules::specs::{budget, path, permanent, tree, written};
@@ -90,6 +91,27 @@ fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
     steps(&old.sim.cluster).iter().for_each(|step| take(&mut new, 7, step).unwrap());
     assert_eq!(new.sim.cluster.head.cluster_id, Some(ClusterId(3)));
     assert!(Command::Identify(ClusterId(1)).readable_under(6).is_err());
+}
+
+#[test]
+fn a_backup_brings_creators_of_tokens_and_revoked_nodes_but_locks_out_no_present_node() {
+    let mut old = World::new(&["n1"]);
+    let create = TokenChange::Create {
+        name: "ci".parse().unwrap(),
+        role: TokenRole::Viewer,
+        path: None,
+        days: 1,
+        hash: TokenHash([7; 32]),
+    };
+    let revoke = |name: &str| TokenChange::RevokeCertificates { name: name.parse().unwrap(), now: 0 };
+    for change in [create, revoke("new"), revoke("sold")] {
+        let mut write = old.sim.write(1_000, Change::Token(change));
+        write.by = Some("ada".into());
+        force(&mut old, Command::Write(write)).unwrap();
+    }
+    let head = restored(&old.sim.cluster).sim.cluster.head;
+    assert_eq!(head.revoked_nodes.keys().map(ToString::to_string).collect::<Vec<_>>(), ["sold"]);
+    assert_eq!(Vec::from_iter(head.token_creators), [(TokenHash([7; 32]), "ada".into())]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 16] = [
+const STORIES: [(&str, Story); 17] = [
     ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),
@@ -46,6 +46,7 @@ const STORIES: [(&str, Story); 16] = [
     ("outages", crate::outages::story),
     ("jobs", crate::jobs::story),
     ("tokens", crate::access::story),
+    ("revocations", crate::access::story_of_revocations),
     ("restore", super::backups::story),
     ("restore_every_node", super::backups::story_of_a_pool_on_every_node),
 ];

@@ -1,6 +1,7 @@
 //! `pando certs`: creates a cluster's CA, and the certificates of its nodes and clients.
 
-mod running;
+mod renew;
+mod revoke;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,7 +70,7 @@ enum CertsSubcommand {
         /// Folder of the CA
         #[arg(long, value_name = "DIR")]
         ca: PathBuf,
-        /// Folders with a certificate from this CA; default: all such folders beside or inside the CA's folder
+        /// Folders with a certificate from this CA; default: all unrevoked ones beside or inside the CA's folder
         #[arg(value_name = "DIR")]
         folders: Vec<PathBuf>,
         /// Also renew the certificates of all running nodes, over the network. They keep their keys
@@ -78,7 +79,7 @@ enum CertsSubcommand {
         #[command(flatten)]
         validity: Validity,
     },
-    /// Locks out all certificates of a person or program that have been made until now; nothing has to stop
+    /// Locks out all certificates of a person, a program or a removed node that have been made until now
     Revoke {
         /// The name in the certificates, as `pando events` shows it
         name: NodeName,
@@ -98,23 +99,11 @@ impl CertsCommand {
     /// Makes what is missing, or renews what is there.
     pub async fn run(mut self, target: &Target) -> Result<(), Failure> {
         match (self.subcommand.take(), self.ca.take()) {
-            (Some(CertsSubcommand::Renew { ca, folders, nodes: false, validity }), _) => {
-                renew(&ca, folders, validity.duration())
+            (Some(CertsSubcommand::Renew { ca, folders, nodes, validity }), _) => {
+                renew::renew(&ca, &folders, nodes, validity.duration(), target).await
             }
-            (Some(CertsSubcommand::Renew { ca, mut folders, nodes: true, validity }), _) => {
-                let authority = Authority::open(&ca).map_err(failure)?.with_validity(validity.duration());
-                if folders.is_empty() {
-                    folders =
-                        running::without_revoked(&authority, identity_folders_near(&ca, &authority)?, target).await;
-                    // A node may run from such a folder, and a new key there would not match the certificate that it is sent.
-                    folders.retain(|folder| authority.holder(folder).is_ok_and(|holder| holder.role != Role::Node));
-                }
-                // The folders come first, because the admin's own certificate may have expired.
-                renew_folders(&authority, &folders)?;
-                running::renew_nodes(&authority, target).await
-            }
-            (Some(CertsSubcommand::Revoke { name }), _) => running::revoke(name, target).await,
-            (Some(CertsSubcommand::Revoked(reading)), _) => running::list_revoked(reading, target).await,
+            (Some(CertsSubcommand::Revoke { name }), _) => revoke::revoke(name, target).await,
+            (Some(CertsSubcommand::Revoked(reading)), _) => revoke::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
             (None, None) => Err(Failure::usage(anyhow!("--ca DIR is missing: the folder of the CA"))),
         }
@@ -162,49 +151,6 @@ impl Validity {
     pub fn duration(self) -> Duration {
         Duration::from_secs(u64::from(self.days) * 24 * 3600)
     }
-}
-
-fn renew(ca: &Path, mut folders: Vec<PathBuf>, validity: Duration) -> Result<(), Failure> {
-    let authority = Authority::open(ca).map_err(failure)?.with_validity(validity);
-    if folders.is_empty() {
-        folders = identity_folders_near(ca, &authority)?;
-    }
-    if folders.is_empty() {
-        return Err(Failure::failed(anyhow!(
-            "no folder beside {} holds a certificate that this CA made: name the folders to renew",
-            ca.display()
-        )));
-    }
-    renew_folders(&authority, &folders)
-}
-
-/// Checks every folder before it writes the first one.
-fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Result<(), Failure> {
-    for folder in folders {
-        authority.holder(folder).map_err(failure)?;
-    }
-    for folder in folders {
-        let holder = authority.renew(folder).map_err(failure)?;
-        output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))?;
-    }
-    Ok(())
-}
-
-/// The folders next to and inside the CA's folder that hold a certificate of this CA, sorted by name.
-fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure> {
-    let ca = std::path::absolute(ca).map_err(Failure::failed)?;
-    let mut found = Vec::new();
-    for around in ca.parent().into_iter().chain([ca.as_path()]) {
-        let unreadable = |error| Failure::failed(error).context(format!("{} cannot be read", around.display()));
-        for entry in std::fs::read_dir(around).map_err(unreadable)? {
-            let folder = entry.map_err(unreadable)?.path();
-            if folder != ca && authority.holder(&folder).is_ok() {
-                found.push(folder);
-            }
-        }
-    }
-    found.sort();
-    Ok(found)
 }
 
 /// The name in the certificates of admins.
@@ -269,9 +215,9 @@ fn holder(text: &str) -> Result<Holder, String> {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::client::certs::CERTIFICATE_VALIDITY;
     use pando_protocol::client::identity::Identity;
 
+    use super::renew::{identity_folders_near, renew_folders};
     use super::*;
 
     impl CertsCommand {
@@ -342,13 +288,14 @@ mod tests {
         let names = ["n1", "elsewhere", "admin", "eve", "till", "n9"];
         let certificates = || names.map(|name| std::fs::read(folder.path().join(name).join("cert.pem")).unwrap());
         let before = certificates();
-        renew(&ca, vec![folder.path().join("n1")], CERTIFICATE_VALIDITY).unwrap();
+        let authority = Authority::open(&ca).unwrap();
+        renew_folders(&authority, &[folder.path().join("n1")]).unwrap();
         let one = certificates();
         assert_eq!([0, 1, 2, 3, 4, 5].map(|n| one[n] == before[n]), [false, true, true, true, true, true]);
-        renew(&ca, Vec::new(), CERTIFICATE_VALIDITY).unwrap();
+        renew_folders(&authority, &identity_folders_near(&ca, &authority).unwrap()).unwrap();
         let rest = certificates();
         assert_eq!([0, 1, 2, 3, 4, 5].map(|n| rest[n] == one[n]), [false, false, false, false, false, true]);
-        let refused = renew(&ca, vec![folder.path().join("n1"), folder.path().join("n9")], CERTIFICATE_VALIDITY);
+        let refused = renew_folders(&authority, &[folder.path().join("n1"), folder.path().join("n9")]);
         assert_eq!((refused.unwrap_err().code, certificates() == rest), (Some(crate::exit::Code::Failed), true));
     }
 

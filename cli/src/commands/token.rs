@@ -4,10 +4,13 @@ use clap::{Args, Subcommand};
 use pando_protocol::ids::{Path, TokenName};
 use pando_protocol::json::NewTokenJson;
 use pando_protocol::message::{Change, Freshness};
+use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
-use pando_protocol::token::{self, DEFAULT_TOKEN_DAYS, MAX_TOKEN_DAYS, TokenChange, TokenHash, TokenRole, TokenRow};
+use pando_protocol::token::{
+    self, DEFAULT_TOKEN_DAYS, ListedToken, MAX_TOKEN_DAYS, TokenChange, TokenHash, TokenRole, TokenRow,
+};
 
-use crate::connection::{Reading, with};
+use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
@@ -65,7 +68,7 @@ impl TokenCommand {
         match self.subcommand {
             TokenSubcommand::Create(creation) => create(creation, target).await,
             TokenSubcommand::Ls(reading) => {
-                let read = with(target, async |connection| connection.tokens(reading.freshness()).await).await?;
+                let read = with(target, async |connection| connection.listed_tokens(reading.freshness()).await).await?;
                 match reading.output {
                     OutputFormat::Table => output::emit(&render(&read.value))?,
                     OutputFormat::Json => output::emit_json(&read.value)?,
@@ -105,8 +108,16 @@ async fn revoke_all(target: &Target) -> Result<(), Failure> {
 async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure> {
     let TokenCreation { name, role, path, days, output } = creation;
     let token = token::new_secret().map_err(Failure::failed)?;
-    let change = TokenChange::Create { name: name.clone(), role, path, days, hash: TokenHash::of(&token) };
-    with(target, async |connection| connection.change(Change::Token(change)).await).await?;
+    let change =
+        TokenChange::Create { name: name.clone(), role, path: path.clone(), days, hash: TokenHash::of(&token) };
+    with(target, async |connection| {
+        connection.change(Change::Token(change)).await?;
+        if let Some(path) = path {
+            warn_if_missing(connection, path).await;
+        }
+        Ok(())
+    })
+    .await?;
     if output == OutputFormat::Json {
         return output::emit_json(&NewTokenJson { name, token });
     }
@@ -117,11 +128,20 @@ async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure>
     output::emit(&format!("{token}\n"))
 }
 
-fn render(tokens: &[TokenRow]) -> String {
+/// A token may be made before its tree, so a missing path is no error.
+async fn warn_if_missing(connection: &Connection, path: Path) {
+    if let Err(failure) = connection.settled(path).await
+        && let Some(missing @ (Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_))) = failure.rejection()
+    {
+        stderr::eprint_message(format_args!("warning: check --path, because {missing}"));
+    }
+}
+
+fn render(tokens: &[ListedToken]) -> String {
     if tokens.is_empty() {
         return "no tokens yet: `pando token create NAME --role ROLE` makes one\n".into();
     }
-    let mut table = Table::new(["TOKEN", "ROLE", "PATH", "STATE", "EXPIRES"]);
+    let mut table = Table::new(["TOKEN", "ROLE", "PATH", "STATE", "EXPIRES", "CREATED BY"]);
     for token in tokens {
         table.row([
             token.name.as_str().into(),
@@ -129,6 +149,7 @@ fn render(tokens: &[TokenRow]) -> String {
             token.path.as_ref().map_or("all", Path::as_str).into(),
             if token.expires > human::now() { "valid".into() } else { Cell::styled("expired", Style::Red) },
             timestamp::full(token.expires).into(),
+            token.created_by.as_deref().unwrap_or("unknown").into(),
         ]);
     }
     table.render(output::wants_colour())

@@ -112,6 +112,9 @@ impl Api {
     /// A call that another node has relayed is not relayed again, so it never goes in a circle.
     fn accept_relayed(&self, node: &Caller) -> Result<(), Rejection> {
         if self.relays() {
+            if let Some(why) = self.peers.cluster_id_check().missing_founders() {
+                return Err(Rejection::NoLeader { waited: Duration::ZERO, why });
+            }
             let why = format!("{} holds no state of the cluster, or its state is no longer updated", self.own);
             return Err(no_leader(Duration::ZERO, &why));
         }

@@ -1,7 +1,7 @@
 //! Refuses revoked certificates, and renews the certificates of running nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -31,7 +31,25 @@ impl KnownRevocations {
     }
 }
 
+#[derive(Default)]
+struct FetchedRevocations {
+    all: Vec<Revocation>,
+    is_confirmed: bool,
+}
+
 impl Api {
+    /// Passes the revoked certificates of nodes from the state of this voter to its transport, until Raft stops.
+    pub fn follow_revoked_nodes(self: Arc<Self>, mut control: Control) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut known = Default::default();
+            while let Ok(now) = control.published.wait_for(|now| now.cluster.head.revoked_nodes != known).await {
+                known = now.cluster.head.revoked_nodes.clone();
+                let index = now.applied.map_or(0, |applied| applied.index);
+                self.peers.credentials().revoked_nodes().learn(index, known.clone().into_iter().collect());
+            }
+        })
+    }
+
     /// Checks the certificate of a caller against the revocations that this node knows.
     pub fn ensure_not_revoked<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<(), Rejection>> {
         Box::pin(async move {
@@ -52,7 +70,9 @@ impl Api {
     fn check_revocations(&self, caller: &Caller) -> Result<(), Rejection> {
         let Some(made) = caller.certified else { return Ok(()) };
         let in_state = |control: &Control| control.published.borrow().cluster.head.revoked.get(&caller.name).copied();
-        let until = self.control.as_ref().and_then(in_state).max(self.revocations.lock().1.get(&caller.name).copied());
+        let (own, fetched) =
+            (self.control.as_ref().and_then(in_state), self.revocations.lock().1.get(&caller.name).copied());
+        let until = if self.holds_state() { own.or(fetched) } else { fetched.or(own) };
         let Some(until) = until.filter(|until| made <= *until) else { return Ok(()) };
         tracing::info!(%caller, "refused: the certificate was revoked");
         Err(Rejection::Forbidden {
@@ -66,21 +86,29 @@ impl Api {
         if caller.certified.is_none() || self.holds_state() || is_fresh() {
             return Ok(());
         }
-        let fetched = match self.own_reply(Call::Read { query: Query::Revocations, freshness: Freshness::Stale }).await
-        {
-            Ok(Reply::Found { found: Found::Revocations(all), .. }) => all,
-            Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => return Err(refusal),
-            // A voter that does not know the query is too old for revocations.
-            _ => Vec::new(),
-        };
+        // An earlier time comes from a voter that is behind, or corrects a wrong clock. Only the leader knows which.
+        let mut fetched = self.fetch_revocations(Freshness::Stale).await?;
+        if fetched.all.iter().any(|one| self.revocations.lock().1.get(&one.name) > Some(&one.until)) {
+            fetched = self.fetch_revocations(Freshness::Linearizable).await?;
+        }
         let mut known = self.revocations.lock();
-        // The answer may come from a voter that is behind, so it takes nothing back.
-        for Revocation { name, until, .. } in fetched {
+        for Revocation { name, until, .. } in fetched.all {
             let latest = known.1.entry(name).or_default();
-            *latest = until.max(*latest);
+            *latest = if fetched.is_confirmed { until } else { until.max(*latest) };
         }
         known.0 = Some(Instant::now());
         Ok(())
+    }
+
+    async fn fetch_revocations(&self, freshness: Freshness) -> Result<FetchedRevocations, Rejection> {
+        match self.own_reply(Call::Read { query: Query::Revocations, freshness }).await {
+            Ok(Reply::Found { found: Found::Revocations(all), view }) => {
+                Ok(FetchedRevocations { all, is_confirmed: view.confirmed })
+            }
+            Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => Err(refusal),
+            // A voter that does not know the query is too old for revocations.
+            _ => Ok(FetchedRevocations::default()),
+        }
     }
 
     pub(super) async fn certificate(&self, node: NodeName, new: Option<String>) -> Answer {

@@ -172,6 +172,8 @@ fn read_path(query: &Query) -> Option<Path> {
 fn changed_path(change: &Change) -> Option<Path> {
     match change.operation() {
         Operation::OnDemand(change) => Some(change.path()),
+        // Such a task lies in one tree, and gets the folder and the secrets of another.
+        Operation::Apply(spec, ..) if spec.exec_target().is_some() => None,
         Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
         Operation::Delete(tree, _)
         | Operation::Revert { tree, .. }
@@ -291,9 +293,11 @@ fn access_for_call(call: &Call) -> Access {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Access::Read,
             Query::Asked { .. } => Access::Produce,
-            Query::NamedContent | Query::Tokens(_) | Query::AllTokens | Query::Spec { with_secrets: true, .. } => {
-                Access::Administer
-            }
+            Query::NamedContent
+            | Query::Tokens(_)
+            | Query::AllTokens
+            | Query::ListedTokens
+            | Query::Spec { with_secrets: true, .. } => Access::Administer,
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Access::Administer,
@@ -480,6 +484,19 @@ mod tests {
         };
         assert_eq!(apply("/shop/orders"), Ok(()));
         assert!(apply("/bank").unwrap_err().to_string().contains("has /bank in sends_to"));
+    }
+
+    #[test]
+    fn only_a_caller_without_a_path_runs_a_command_like_a_child() {
+        let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
+        spec.root.children.truncate(1);
+        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+        let target = pando_protocol::spec::ExecTarget::new("/bank/db".parse().unwrap(), None);
+        std::sync::Arc::make_mut(process).exec = Some(target.into());
+        let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
+        assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
+        let limited = Caller { within: Some(Path::root(&spec.name)), ..admin };
+        assert!(limited.check_change(Change::Apply(spec)).is_err());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::token::{Revocation, TokenRole, TokenRow};
+use pando_protocol::token::{ListedToken, Revocation, TokenRole, TokenRow};
 use pando_protocol::view::Kind;
 use pando_supervision::cluster::Member;
 use pando_supervision::placement::balance;
@@ -95,6 +95,7 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
         }
         Query::AllTokens => Found::Tokens(tokens(cluster)),
+        Query::ListedTokens => Found::ListedTokens(listed_tokens(cluster)),
         Query::Tokens(None) => {
             let mut tokens = tokens(cluster);
             let operators = tokens.iter_mut().filter(|token| token.role == TokenRole::Operator);
@@ -116,6 +117,14 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
 
 fn tokens(cluster: &Cluster) -> Vec<TokenRow> {
     let mut tokens: Vec<_> = cluster.tokens.values().map(|token| (**token).clone()).collect();
+    tokens.sort_by(|one, other| one.name.cmp(&other.name));
+    tokens
+}
+
+fn listed_tokens(cluster: &Cluster) -> Vec<ListedToken> {
+    let creator = |hash| cluster.head.token_creators.get(hash).map(ToString::to_string);
+    let mut tokens: Vec<_> =
+        cluster.tokens.iter().map(|(hash, token)| ListedToken::new((**token).clone(), creator(hash))).collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
     tokens
 }
@@ -161,7 +170,8 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
-        Query::ClusterId | Query::Troubles | Query::AllTokens | Query::Revocations | Query::AvoidedNodes => false,
+        Query::AllTokens | Query::ListedTokens | Query::Revocations => false,
+        Query::ClusterId | Query::Troubles | Query::AvoidedNodes => false,
     }
 }
 

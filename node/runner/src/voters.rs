@@ -33,8 +33,8 @@ use std::time::Duration;
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
 use pando_node_host::threads::Pool;
-use pando_node_host::transport::Peers;
 use pando_node_host::transport::detour::Detours;
+use pando_node_host::transport::{Peers, RevokedNodes};
 use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -151,6 +151,7 @@ impl VoterQueues {
 pub struct Voters {
     senders: watch::Receiver<VoterSenders>,
     directory: Option<Directory>,
+    revoked: RevokedNodes,
     window: Option<u64>,
     /// Whether this node takes part in Raft.
     is_member: bool,
@@ -167,7 +168,13 @@ impl Voters {
             unacknowledged: Arc::default(),
         };
         let senders = senders.into_iter().map(|(voter, messages)| (voter, sender(messages))).collect();
-        Self { senders: watch::channel(senders).1, directory: None, window: None, is_member: false }
+        Self {
+            senders: watch::channel(senders).1,
+            directory: None,
+            revoked: RevokedNodes::default(),
+            window: None,
+            is_member: false,
+        }
     }
 
     /// Whether this node takes part in Raft.
@@ -221,6 +228,11 @@ impl Voters {
         }
     }
 
+    /// Stores the revoked certificates of nodes, which a voter has sent.
+    pub fn learn_revoked(&self, index: u64, until: BTreeMap<NodeName, u64>) {
+        self.revoked.learn(index, until);
+    }
+
     /// Stores the list of voters and learners, which the leader has sent.
     pub fn learn(&self, members: Members) {
         if let Some(directory) = &self.directory {
@@ -269,7 +281,12 @@ pub fn connect(
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     tasks.spawn(until_stopped(stop, links.run()));
-    (Voters { senders: known, directory: Some(directory.clone()), window: None, is_member }, received_events, tasks)
+    let revoked = peers.credentials().revoked_nodes().clone();
+    (
+        Voters { senders: known, directory: Some(directory.clone()), revoked, window: None, is_member },
+        received_events,
+        tasks,
+    )
 }
 
 /// Owns the task of each voter. Dropping this value ends all streams.

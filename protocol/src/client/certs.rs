@@ -208,6 +208,11 @@ impl Authority {
         Ok(PeerName::from_certificates(std::slice::from_ref(&own)).map_err(|_| names())?)
     }
 
+    /// When the certificate in a folder was made, in milliseconds since the Unix epoch. It may have expired.
+    pub fn made_at(folder: &Path) -> Result<u64, CertsError> {
+        Ok(identity::made_at(&[identity::read_certificate(&folder.join(CERTIFICATE_FILE))?]))
+    }
+
     /// Issues a new key and certificate for the holder of the certificate in a folder. This is safe to repeat, even
     /// after an interruption. The files keep their owners and permissions.
     ///

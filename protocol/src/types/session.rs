@@ -16,6 +16,7 @@
 //! only ready workers get messages. A worker's results and its exit share one stream and one numbering, so they stay in
 //! order.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -341,6 +342,13 @@ pub enum LeaderWord {
         refused: u64,
         /// The number of the first report that the cluster lacks.
         expected: u64,
+    },
+    /// The revoked certificates of nodes. Nodes that do not support version 8 never get this.
+    RevokedNodes {
+        /// The Raft log index at which this list holds. A node ignores a list that is older than the one it has.
+        index: u64,
+        /// A node's certificate is refused if it was made until this time, in milliseconds since the Unix epoch.
+        until: BTreeMap<NodeName, u64>,
     },
 }
 

@@ -1,7 +1,7 @@
-//! Finds the known word that a misspelled word resembles. The checks of a spec and the reader of spec files use it.
+//! Finds the known word that a misspelled word resembles.
 
 /// The known word that looks most like `word`, if one does.
-pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
+pub fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
     // Cuts the word to 40 characters, because the comparison takes quadratic time. A longer word is no typo of a known
     // key anyway.
     let word: String = word.chars().take(40).collect::<String>().to_lowercase();

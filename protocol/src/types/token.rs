@@ -33,7 +33,7 @@ pub enum TokenChange {
     },
     /// Removes a token.
     Revoke(TokenName),
-    /// Revokes all certificates that have been issued to a person or program so far.
+    /// Revokes all certificates that have been issued to a person, a program or a removed node so far.
     RevokeCertificates {
         /// The name in the certificates.
         name: NodeName,
@@ -74,6 +74,33 @@ pub struct TokenRow {
     pub created: u64,
     /// When the token expires, in milliseconds since the Unix epoch.
     pub expires: u64,
+}
+
+/// A token without its secret, as lists show it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(as = TokenRow))]
+#[non_exhaustive]
+pub struct ListedToken {
+    /// The name that events show.
+    pub name: TokenName,
+    /// What the holder of the token may do.
+    pub role: TokenRole,
+    /// If this is set, the token is valid only at and below this path.
+    pub path: Option<Path>,
+    /// When the token was created, in milliseconds since the Unix epoch.
+    pub created: u64,
+    /// When the token expires, in milliseconds since the Unix epoch.
+    pub expires: u64,
+    /// Who created the token: the name in a certificate, or `token NAME`. Rules before version 8 did not record it.
+    pub created_by: Option<String>,
+}
+
+impl ListedToken {
+    /// A token with its creator, if that is known.
+    pub fn new(token: TokenRow, created_by: Option<String>) -> Self {
+        let TokenRow { name, role, path, created, expires } = token;
+        Self { name, role, path, created, expires, created_by }
+    }
 }
 
 /// The roles that a token can have.

@@ -18,8 +18,8 @@ pub struct NodeChanges(Arc<Mutex<BTreeMap<NodeName, watch::Sender<()>>>>);
 
 impl NodeChanges {
     /// Subscribes to the changes that concern `node`. While this voter leads, it wakes the receiver if that node, its
-    /// sessions, the version of the state machine's rules or the Raft members change. Subscribe before you read the
-    /// state, so that no change is missed.
+    /// sessions, the version of the state machine's rules, the Raft members or the revoked nodes change. Subscribe
+    /// before you read the state, so that no change is missed.
     pub fn subscribe(&self, node: &NodeName) -> watch::Receiver<()> {
         let mut signals = self.signals();
         if !signals.contains_key(node) {
@@ -42,9 +42,10 @@ impl Control {
         while let Ok(epoch) = self.leadership.wait_for(|now| now.leads).await.map(|now| now.epoch) {
             let (nodes, common) = {
                 let now = self.published.borrow_and_update();
-                (now.cluster.nodes.clone(), (epoch, now.cluster.head.rules, *now.membership.log_id()))
+                let head = &now.cluster.head;
+                (now.cluster.nodes.clone(), (epoch, head.rules, *now.membership.log_id(), head.revoked_nodes.clone()))
             };
-            if last_common.replace(common) == Some(common) {
+            if last_common.replace(common) == last_common {
                 let signals = self.node_changes.signals();
                 let changed = last_nodes.diff(&nodes).map(|item| match item {
                     DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. } => {

@@ -166,6 +166,8 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
         // only a placeholder, because `decide` does not read it.
         let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
         let answers = ask(peers, configured, introduction).await;
+        let missing = missing_founders(own, &answers).filter(|_| !evidence.cluster_exists());
+        peers.cluster_id_check().note_missing_founders(missing);
         match decide(own, configured, &answers, evidence.cluster_exists()) {
             Decision::Initialise(_) if listens_until.is_some_and(|until| Instant::now() < until) => {
                 tokio::time::sleep(PAUSE).await;
@@ -184,7 +186,21 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
             }
         }
     }
+    peers.cluster_id_check().note_missing_founders(None);
     until_committed(raft).await
+}
+
+/// The message for clients if voters are silent, and none of the others knows a cluster.
+fn missing_founders(own: &NodeName, answers: &BTreeMap<NodeName, IntroductionResult>) -> Option<String> {
+    let silent: Vec<_> = answers.iter().filter(|(_, answer)| answer.is_err()).map(|(name, _)| name.as_str()).collect();
+    let exists = answers.values().flatten().any(|voter| voter.initialised);
+    (!exists && !silent.is_empty()).then(|| {
+        format!(
+            "{own} has joined no cluster yet, and a new one needs all its voters: start {}, or see in the log of {own} \
+             why it gets no answer",
+            silent.join(", ")
+        )
+    })
 }
 
 async fn ask(peers: &Peers, configured: &Configured, own: Introduction) -> BTreeMap<NodeName, IntroductionResult> {

@@ -15,6 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use imbl::OrdMap;
 use pando_node_host::transport::IncomingStream;
 use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, SUSPECT_NODES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
@@ -45,6 +46,8 @@ const MESSAGES_WAITING: usize = 64;
 /// The leader closes a node's stream if the node reads nothing for this long. The node then connects again, and the
 /// leader resends what it has missed.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
+/// A node that knows this version of the rules can read the message with the revoked nodes.
+const REVOKED_NODES_SINCE: u32 = 8;
 
 type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
 
@@ -153,6 +156,7 @@ pub async fn serve_session(
         sent: None,
         sent_members: None,
         sent_rules: None,
+        sent_revoked: OrdMap::new(),
         twin_refusals: None,
         rules: None,
         enforces: None,
@@ -182,6 +186,8 @@ struct SessionStream {
     sent_members: Option<(u64, u64)>,
     /// The period of leadership in which the node was last told the cluster's version of the rules, and that version.
     sent_rules: Option<(u64, u32)>,
+    /// The revoked certificates of nodes that the node was last sent.
+    sent_revoked: OrdMap<NodeName, u64>,
     /// The first and the last time in a row that the node was refused, because another process renews a session of its
     /// name.
     twin_refusals: Option<(Instant, Instant)>,
@@ -283,7 +289,7 @@ impl SessionStream {
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
-            let settings = [self.next_members(), self.next_rules()];
+            let settings = [self.next_members(), self.next_rules(), self.next_revoked()];
             for answer in settings.into_iter().flatten().chain(answers.into_iter().flatten()).chain(self.next_routes())
             {
                 if self.outgoing.send(answer).await.is_err() {
@@ -442,6 +448,19 @@ impl SessionStream {
         let epoch = self.control.leader_epoch().filter(|_| self.knows_suspect_nodes())?;
         let rules = self.control.published.borrow().cluster.head.rules;
         (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
+    }
+
+    /// The message with the revoked certificates of nodes, if they have changed. Followers send it too, so that a node
+    /// that starts during an outage learns them.
+    fn next_revoked(&mut self) -> Option<LeaderWord> {
+        let published = self.control.published.borrow();
+        let revoked = &published.cluster.head.revoked_nodes;
+        if self.rules < Some(REVOKED_NODES_SINCE) || *revoked == self.sent_revoked {
+            return None;
+        }
+        let index = published.applied?.index;
+        self.sent_revoked = revoked.clone();
+        Some(LeaderWord::RevokedNodes { index, until: revoked.clone().into_iter().collect() })
     }
 
     /// Records the `number` of a node's report, and returns whether the report must be proposed to Raft. A copy of a

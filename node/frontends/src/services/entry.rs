@@ -231,13 +231,13 @@ impl Forwarder {
             return Ok((tunnel, false));
         }
         let _turn = self.handshakes.with(&node.name).acquire_owned().await;
-        match self.spare.take(&node.name) {
-            Some(tunnel) => Ok((tunnel, false)),
-            None => Ok((
-                Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.cluster_id_check().id())).await?,
-                true,
-            )),
+        if let Some(tunnel) = self.spare.take(&node.name) {
+            return Ok((tunnel, false));
         }
+        let tunnel =
+            Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.cluster_id_check().id())).await?;
+        self.credentials.revoked_nodes().check_tls(&node.name, tunnel.get_ref().1)?;
+        Ok((tunnel, true))
     }
 
     async fn until(&self, holds: impl Fn(&RoutingTable) -> bool) {

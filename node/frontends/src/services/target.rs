@@ -55,7 +55,8 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
     loop {
         let (run, port, client) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;
-        // A node that was removed still has a valid certificate.
+        forwarder.credentials.revoked_nodes().check_tls(&peer, tunnel.get_ref().1)?;
+        // A node that was removed may still have a valid certificate.
         if forwarder.routes.borrow().node(&peer).is_none() {
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
         }

@@ -54,6 +54,7 @@ struct Others {
     configured: BTreeMap<NodeName, String>,
     advertised: BTreeMap<NodeName, String>,
     foreign: BTreeMap<NodeName, ForeignNode>,
+    missing_founders: Option<String>,
 }
 
 #[derive(Debug)]
@@ -133,12 +134,24 @@ impl ClusterIdCheck {
         self.0.was_restored.store(true, Ordering::Relaxed);
     }
 
+    /// A message that names the voters without which this node cannot create its cluster.
+    pub fn missing_founders(&self) -> Option<String> {
+        self.others().missing_founders.clone()
+    }
+
+    /// Sets the message of [`Self::missing_founders`].
+    pub fn note_missing_founders(&self, message: Option<String>) {
+        self.others().missing_founders = message;
+    }
+
     /// Adds the likely cause to a refusal for lack of a leader.
     pub fn explain(&self, mut refusal: Rejection) -> Rejection {
-        if let Rejection::NoLeader { why, .. } = &mut refusal
-            && let Some(foreign) = self.foreign_node()
-        {
-            *why = format!("{why}; {foreign}");
+        if let Rejection::NoLeader { why, .. } = &mut refusal {
+            if let Some(foreign) = self.foreign_node() {
+                *why = format!("{why}; {foreign}");
+            } else if let Some(missing) = self.missing_founders() {
+                *why = missing;
+            }
         }
         refusal
     }

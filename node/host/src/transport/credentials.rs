@@ -29,6 +29,7 @@ use crate::threads::DiskThreads;
 pub struct Credentials {
     current: watch::Receiver<Identity>,
     cluster_id_check: super::ClusterIdCheck,
+    revoked_nodes: super::RevokedNodes,
     folder: Arc<Path>,
 }
 
@@ -88,8 +89,12 @@ impl Credentials {
         tuning: Tuning,
     ) -> (Self, Renewal) {
         let (current, credentials) = watch::channel(identity);
-        let credentials =
-            Self { current: credentials, cluster_id_check: Default::default(), folder: folder.as_path().into() };
+        let credentials = Self {
+            current: credentials,
+            cluster_id_check: Default::default(),
+            revoked_nodes: Default::default(),
+            folder: folder.as_path().into(),
+        };
         let last_error = None;
         let expiry_warned_at = None;
         let renewal = Renewal { folder, endpoint, tuning, current, current_files: files, last_error, expiry_warned_at };
@@ -98,12 +103,22 @@ impl Credentials {
 
     /// Credentials that are never renewed.
     pub fn fixed(identity: Identity) -> Self {
-        Self { current: watch::channel(identity).1, cluster_id_check: Default::default(), folder: Path::new("").into() }
+        Self {
+            current: watch::channel(identity).1,
+            cluster_id_check: Default::default(),
+            revoked_nodes: Default::default(),
+            folder: Path::new("").into(),
+        }
     }
 
     /// The check of cluster ids, which also knows the id of this node's cluster.
     pub fn cluster_id_check(&self) -> &super::ClusterIdCheck {
         &self.cluster_id_check
+    }
+
+    /// The certificates of nodes that this node refuses.
+    pub fn revoked_nodes(&self) -> &super::RevokedNodes {
+        &self.revoked_nodes
     }
 
     /// The identity for a handshake that begins now.

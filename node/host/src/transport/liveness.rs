@@ -80,13 +80,7 @@ pub async fn serve(
             debug!(%peer, "refused: {CONNECTIONS} liveness connections are open");
             continue;
         };
-        let served = connection(
-            socket,
-            credentials.now(),
-            credentials.cluster_id_check().id(),
-            obituaries.clone(),
-            tunnels.clone(),
-        );
+        let served = connection(socket, credentials.clone(), obituaries.clone(), tunnels.clone());
         let stop = stop.clone();
         tasks.spawn(async move {
             let _permit = permit;
@@ -107,8 +101,7 @@ pub async fn serve(
 
 async fn connection(
     mut socket: NodeStream,
-    identity: Identity,
-    cluster: Option<ClusterId>,
+    credentials: Credentials,
     obituaries: mpsc::Sender<ReceivedObituary>,
     tunnels: mpsc::Sender<std::net::TcpStream>,
 ) -> io::Result<()> {
@@ -123,17 +116,22 @@ async fn connection(
         }
         socket = Either::Left(real);
     }
+    let identity = credentials.now();
     let opened = timeout(SETUP, async {
-        let mut stream = accept(&identity, cluster, socket).await?;
+        let mut stream = accept(&identity, credentials.cluster_id_check().id(), socket).await?;
         let peer = verified(&stream, identity.cluster())?;
         let request = read_frame::<FirstWord>(&mut stream).await?;
         Ok::<_, io::Error>((stream, peer, request))
     });
     let (mut stream, peer, request) = opened.await.map_err(|_| late("handshake", SETUP))??;
+    let is_revoked = credentials.revoked_nodes().check_tls(&peer, stream.get_ref().1).is_err();
     match request {
+        // The peer dials again as soon as the connection closes, so the refusal is delayed.
+        FirstWord::Hold if is_revoked => _ = timeout(SETUP, until_closed(&mut stream)).await,
         FirstWord::Hold => until_closed(&mut stream).await,
         FirstWord::Obituary(obituary) => {
-            let reply = forward_obituary(obituary, &peer, &obituaries).await;
+            let reply =
+                if is_revoked { ObituaryReply::Refused } else { forward_obituary(obituary, &peer, &obituaries).await };
             let frame = codec::frame(&reply).map_err(io::Error::other)?;
             let answered = timeout(SETUP, async {
                 stream.write_all(&frame).await?;

@@ -7,6 +7,7 @@
 //!   TCP  liveness          holds connections that close if a process dies, and receives obituaries
 //!        obituary          sends obituaries with blocking calls, for the guard
 //!   both credentials       holds the node's certificate, and reloads it after a renewal
+//!        revoked_nodes     knows which certificates of nodes are refused
 //!        cluster_id_check  compares cluster ids, through `id_exchange` on QUIC and `handshake_id` on TCP
 //! ```
 //!
@@ -19,6 +20,7 @@ pub mod liveness;
 pub mod node_port;
 pub mod obituary;
 pub mod peers;
+mod revoked_nodes;
 mod round_trip;
 pub mod server;
 pub mod tcp;
@@ -26,6 +28,7 @@ pub mod tcp;
 pub use cluster_id_check::ClusterIdCheck;
 pub use credentials::Credentials;
 pub use peers::{Lane, Peers};
+pub use revoked_nodes::RevokedNodes;
 pub use server::IncomingStream;
 
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]

@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
-use pando_protocol::client::identity::Identity;
+use pando_protocol::client::identity::{Identity, peer_made_at};
 use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
@@ -299,6 +299,7 @@ impl Peers {
             let checked = async {
                 let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
+                pool.credentials.revoked_nodes().check(name, || peer_made_at(&connection))?;
                 let ends = ConnectionEnds { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
                 id_exchange::initiate(cluster_id_check, ends, &connection).await.map(|updates| (connection, updates))
             };

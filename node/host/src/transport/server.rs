@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
-use pando_protocol::client::identity::{Identity, PeerName};
+use pando_protocol::client::identity::{Identity, PeerName, peer_made_at};
 use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::message::Channel;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
@@ -134,10 +134,16 @@ impl<S: Streams> Server<S> {
             connection.set_send_window(CLIENT_SEND_WINDOW);
         }
         let peer_cluster = watch::Sender::<PeerCluster>::default();
+        let revoked = self.credentials.revoked_nodes().until_revoked(&peer.name, || peer_made_at(&connection));
+        let mut revoked = std::pin::pin!(revoked);
         loop {
             let opened = tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return quic::close(&connection, CloseCode::Stopping, STOPPING),
+                why = &mut revoked, if peer.node().is_some() => {
+                    debug!(%peer, why, "a connection was refused");
+                    return quic::close(&connection, CloseCode::Unwelcome, &why);
+                }
                 opened = connection.accept_bi() => opened,
             };
             let (send, receive) = match opened {

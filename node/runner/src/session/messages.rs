@@ -84,6 +84,10 @@ impl<P: Processes> Runner<P> {
             self.voters.learn(members);
             return Ok(());
         }
+        if let LeaderWord::RevokedNodes { index, until } = message {
+            self.voters.learn_revoked(index, until);
+            return Ok(());
+        }
         if let LeaderWord::Routes(routes) = message {
             self.voters.learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
             return Ok(());
@@ -172,6 +176,7 @@ impl<P: Processes> Runner<P> {
             | LeaderWord::Refused { .. }
             | LeaderWord::Twin { .. }
             | LeaderWord::Members(_)
+            | LeaderWord::RevokedNodes { .. }
             | LeaderWord::Routes(_)
             | LeaderWord::Routing(_) => {}
         }

@@ -17,9 +17,12 @@ use crate::command::EventKind;
 use crate::state::cluster::Cluster;
 use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_5, RULES_7};
+use crate::versions::{RULES_5, RULES_7, RULES_8};
 
 const DAY_MS: u64 = 86_400_000;
+/// The clock of a computer that revokes may be this far ahead of the leader's. Certificates that another computer makes
+/// within that time are refused too.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 impl Transition<'_> {
     /// Applies a change, and names its author in the events that it causes directly.
@@ -40,10 +43,17 @@ impl Transition<'_> {
             }
             _ => None,
         };
+        let new_token = match change.operation() {
+            Operation::Token(TokenChange::Create { hash, .. }) if self.cluster.follows(RULES_8) => Some(*hash),
+            _ => None,
+        };
         let first = self.events().len();
         let changed = self.request(change)?;
         self.note_operator(first, by.as_ref());
         let Some(by) = by else { return Ok(changed) };
+        if let Some(hash) = new_token {
+            self.cluster.records().head.token_creators.insert(hash, by.clone());
+        }
         if let Some((path, text)) = slow
             && !self.events()[first..].iter().any(|event| event.path.as_ref() == Some(&path))
         {
@@ -89,7 +99,7 @@ impl Transition<'_> {
             }
             TokenChange::Revoke(name) => {
                 let hash = self.token_named(&name).ok_or_else(|| TokenRefusal::Missing(name.clone()))?;
-                self.cluster.records().tokens.remove(&hash);
+                self.remove_token(hash);
                 self.event(EventKind::TokenRevoked, None, None, format!("token {name} was revoked"));
             }
             TokenChange::RevokeCertificates { name, now } => self.revoke_certificates(name, now)?,
@@ -99,18 +109,34 @@ impl Transition<'_> {
 
     fn revoke_certificates(&mut self, name: NodeName, now: u64) -> Result<(), Rejection> {
         let wall = self.wall();
-        let revoked = &mut self.cluster.records().head.revoked;
-        if now > wall.saturating_add(DAY_MS) {
-            let why = "your clock is more than a day ahead of the leader's, so later certificates would be refused too: \
-                       correct the clock that is wrong";
-            return Err(Rejection::BadRequest(why.into()));
+        let covers_nodes = self.cluster.follows(RULES_8);
+        if covers_nodes
+            && (self.cluster.nodes.contains_key(&name) || self.cluster.head.leadership.members.contains_key(&name))
+        {
+            let why = "belongs to the cluster: remove it for good before you revoke it".into();
+            return Err(Rejection::WrongNodeState { node: name, why });
         }
+        let (tolerance, in_words) = if covers_nodes { (CLOCK_TOLERANCE_MS, "a minute") } else { (DAY_MS, "a day") };
+        let latest = wall.saturating_add(tolerance);
+        if now > latest {
+            return Err(Rejection::BadRequest(format!(
+                "your clock is more than {in_words} ahead of the leader's, so later certificates would be refused too: \
+                 correct the clock that is wrong"
+            )));
+        }
+        let head = self.cluster.records().head;
+        let revoked = &mut head.revoked;
         if revoked.len() >= MAX_REVOCATIONS && !revoked.contains_key(&name) {
             let what = "too many names are revoked: to lock out another one, replace the CA".into();
             return Err(Rejection::TooMany { what, limit: MAX_REVOCATIONS as u64 });
         }
-        let until = revoked.entry(name.clone()).or_default();
-        *until = now.max(wall).max(*until);
+        // An earlier revocation that reaches into the future was made with a wrong clock, so this one replaces it.
+        let earlier = revoked.get(&name).copied().filter(|until| !covers_nodes || *until <= latest);
+        let until = now.max(wall).max(earlier.unwrap_or(0));
+        revoked.insert(name.clone(), until);
+        if covers_nodes {
+            head.revoked_nodes.insert(name.clone(), until);
+        }
         self.report_about_cluster(EventFacts::CertificatesRevoked { name });
         Ok(())
     }
@@ -120,9 +146,7 @@ impl Transition<'_> {
             return Err(TokenRefusal::Exists(other.name.clone()).into());
         }
         match self.token_named(&token.name) {
-            Some(old) if self.cluster.tokens[&old].expires <= self.wall() => {
-                _ = self.cluster.records().tokens.remove(&old);
-            }
+            Some(old) if self.cluster.tokens[&old].expires <= self.wall() => self.remove_token(old),
             Some(_) => return Err(TokenRefusal::Exists(token.name).into()),
             None if self.cluster.tokens.len() >= MAX_TOKENS => {
                 let what = "there are too many tokens, so revoke those that are expired or unused".into();
@@ -137,6 +161,11 @@ impl Transition<'_> {
         Ok(())
     }
 
+    fn remove_token(&mut self, hash: TokenHash) {
+        self.cluster.records().tokens.remove(&hash);
+        self.cluster.records().head.token_creators.remove(&hash);
+    }
+
     fn token_named(&self, name: &TokenName) -> Option<TokenHash> {
         self.cluster.tokens.iter().find(|(_, token)| token.name == *name).map(|(hash, _)| *hash)
     }
@@ -147,7 +176,7 @@ impl Transition<'_> {
 fn is_routine(cluster: &Cluster, change: &Change) -> bool {
     let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
     match change.operation() {
-        Operation::Apply(spec, _) => spec.abandon_after().is_some(),
+        Operation::Apply(spec, _) => spec.abandon_after().is_some() && spec.exec_target().is_none(),
         Operation::Delete(tree, _) => is_task(tree),
         Operation::Stop(path) => is_task(&path.tree()),
         Operation::OnDemand(_)

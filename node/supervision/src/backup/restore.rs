@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::backup::{RestoreAction, RestoreStep};
+use pando_protocol::ids::NodeName;
 use pando_protocol::mail::Payload;
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
@@ -205,6 +206,12 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     // because it had leaked.
     let names: BTreeSet<_> = tokens.values().map(|token| token.name.clone()).collect();
     saved.tokens = saved.tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)).chain(tokens).collect();
+    let creators = take(&mut saved.head.token_creators).into_iter().chain(head.token_creators);
+    saved.head.token_creators = creators.filter(|(hash, _)| saved.tokens.contains_key(hash)).collect();
+    // A backup must not lock out a node of this cluster.
+    let is_member = |name: &NodeName| nodes.contains_key(name) || head.leadership.members.contains_key(name);
+    let gone = take(&mut saved.head.revoked_nodes).into_iter().filter(|(name, _)| !is_member(name)).collect();
+    saved.head.revoked_nodes = head.revoked_nodes.union_with(gone, u64::max);
     saved.head.now = head.now;
     saved.head.next_session = head.next_session;
     saved.head.next_event = head.next_event;

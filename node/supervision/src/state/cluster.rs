@@ -147,6 +147,13 @@ pub struct Head {
     /// The bytes of messages for which the voters have memory, as a leader has last recorded them, or else 0.
     #[serde(default, with = "added::MailCapacity")]
     pub mail_capacity: u64,
+    /// Who has created each token. It lacks the tokens from before version 8.
+    #[serde(default, with = "added::TokenCreator")]
+    pub token_creators: OrdMap<TokenHash, Arc<str>>,
+    /// Like `revoked`, but for certificates with the role node. It lacks the revocations from before version 8,
+    /// because those let a node join again.
+    #[serde(default, with = "added::RevokedNodes")]
+    pub revoked_nodes: OrdMap<NodeName, u64>,
 }
 
 impl Default for Head {
@@ -169,6 +176,8 @@ impl Default for Head {
             revoked: OrdMap::new(),
             was_restored: false,
             mail_capacity: 0,
+            token_creators: OrdMap::new(),
+            revoked_nodes: OrdMap::new(),
         }
     }
 }

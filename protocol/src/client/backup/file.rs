@@ -15,6 +15,9 @@ const MAGIC: [u8; 13] = *b"pando backup\n";
 /// The version of the backup file format. Raise it if an older `pando` could not read the records, and keep supporting
 /// the older formats.
 const FORMAT: u8 = 1;
+/// The first bytes of compressed files, each with the program that unpacks them.
+const COMPRESSED: [(&[u8], &str); 4] =
+    [(b"\x1f\x8b", "zcat"), (b"\x28\xb5\x2f\xfd", "zstdcat"), (b"\xfd7zXZ\0", "xzcat"), (b"BZh", "bzcat")];
 
 /// Turns records into the bytes of a backup file.
 #[derive(Default)]
@@ -45,8 +48,9 @@ pub struct BackupReader<R> {
 impl<R: Read> BackupReader<R> {
     /// Reads the head of a backup. Fails if the source is not a backup, or if this build does not know its format.
     pub fn open(mut source: R) -> io::Result<Self> {
-        if !has_magic(&mut source)? {
-            return Err(io::Error::other("it is not a backup: `pando cluster snapshot save` makes one"));
+        let start = start_of(&mut source)?;
+        if start != MAGIC {
+            return Err(not_a_backup(&start));
         }
         let mut reader = Self { source, digest: Context::new(&SHA256) };
         reader.digest.update(&MAGIC);
@@ -96,7 +100,20 @@ pub(super) fn damaged(why: &str) -> io::Error {
 
 /// Whether a file begins like a backup.
 pub fn has_magic(source: impl Read) -> io::Result<bool> {
+    Ok(start_of(source)? == MAGIC)
+}
+
+fn start_of(source: impl Read) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     source.take(MAGIC.len() as u64).read_to_end(&mut start)?;
-    Ok(start == MAGIC)
+    Ok(start)
+}
+
+fn not_a_backup(start: &[u8]) -> io::Error {
+    match COMPRESSED.iter().find(|(magic, _)| start.starts_with(magic)) {
+        Some((_, program)) => io::Error::other(format!(
+            "it is compressed: unpack it on the way, as in `{program} FILE | pando cluster snapshot restore -`"
+        )),
+        None => io::Error::other("it is not a backup: `pando cluster snapshot save` makes one"),
+    }
 }

@@ -122,6 +122,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Troubles => (7, "showing troubles"),
         Query::AvoidedNodes => return Some(SUSPECT_NODES),
         Query::MatchingMessages { .. } => return Some(MESSAGE_FILTERS),
+        Query::ListedTokens => (8, "showing the creators of tokens"),
         Query::Problems(_) => (8, "listing problems"),
         Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),

@@ -18,7 +18,7 @@ use crate::types::rejection::Rejection;
 use crate::types::service::InstanceRow;
 use crate::types::session::Build;
 use crate::types::spec::TreeSpec;
-use crate::types::token::{Revocation, TokenRow};
+use crate::types::token::{ListedToken, Revocation, TokenRow};
 use crate::types::trouble::Trouble;
 use crate::types::view::settled::Settled;
 use crate::types::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
@@ -151,6 +151,8 @@ pub enum Found {
     Kinds(Vec<Option<crate::types::view::Kind>>),
     /// The content that specs name.
     NamedContent(crate::types::disk::NamedContent),
+    /// Tokens with their creators, in order of name.
+    ListedTokens(Vec<ListedToken>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -177,6 +177,8 @@ pub enum Query {
         /// Whether to include headers, whole payloads and attempts.
         whole: bool,
     },
+    /// All tokens with their creators: [`Found::ListedTokens`].
+    ListedTokens,
 }
 
 impl Query {

@@ -100,10 +100,10 @@ async function poll() {
   unansweredSince ??= Date.now();
   try {
     const options = { headers: { "pando-version": version }, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) };
-    const response = await fetch(location.href, options);
+    const response = await fetch(location.href, { ...options, redirect: "manual" });
     const html = await response.text();
-    // The login has ended.
-    if (response.redirected || response.status === 401) return location.reload();
+    // The login has ended. A proxy may redirect to another origin, which only the page itself can follow.
+    if (response.type === "opaqueredirect" || response.status === 401) return location.reload();
     if (!response.headers.has("pando-age")) return;
     unansweredSince = null;
     if (isPaused) return;

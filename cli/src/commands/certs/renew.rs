@@ -1,0 +1,152 @@
+//! `pando certs renew`: renews the certificates in folders, and those of running nodes.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use futures_util::{StreamExt, stream};
+use pando_protocol::client::certs::Authority;
+use pando_protocol::client::identity::{Identity, IdentityError, Role};
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Freshness;
+use pando_protocol::token::Revocation;
+
+use super::failure;
+use crate::connection::{Connection, is_too_old, unconfirmed, with};
+use crate::context::{self, Environment, Target};
+use crate::exit::Failure;
+use crate::{output, stderr};
+
+/// This many nodes are renewed at once. Each takes up to two seconds to use its new certificate.
+const AT_ONCE: usize = 32;
+
+/// Renews the `named` folders, or else all unrevoked ones near the CA. With `nodes`, it also renews the running nodes.
+pub async fn renew(
+    ca: &Path,
+    named: &[PathBuf],
+    nodes: bool,
+    validity: Duration,
+    target: &Target,
+) -> Result<(), Failure> {
+    let authority = Authority::open(ca).map_err(failure)?.with_validity(validity);
+    // The folders come first, because the admin's own certificate may have expired.
+    match named {
+        [] => renew_near(ca, &authority, nodes, target).await?,
+        named => renew_folders(&authority, named)?,
+    }
+    if nodes { renew_nodes(&authority, target).await } else { Ok(()) }
+}
+
+/// Leaves out the folders whose certificate is revoked, so that nobody gets their access back by accident.
+async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Target) -> Result<(), Failure> {
+    let mut folders = identity_folders_near(ca, authority)?;
+    if nodes {
+        // A node may run from such a folder, and a new key there would not match the certificate that it is sent.
+        folders.retain(|folder| authority.holder(folder).is_ok_and(|holder| holder.role != Role::Node));
+    } else if folders.is_empty() {
+        return Err(Failure::failed(anyhow!(
+            "no folder beside {} holds a certificate that this CA made: name the folders to renew",
+            ca.display()
+        )));
+    }
+    let own = match context::resolve(target, &Environment::of_process()) {
+        Ok(own) if authority.holder(&own.identity).is_ok() => own.identity,
+        // The renewal of the nodes fails next, and says why.
+        _ if nodes => return Ok(()),
+        Err(why) if *target != Target::default() => return Err(why),
+        // The CA may be kept on a computer without a network.
+        _ => {
+            stderr::eprint_message(
+                "warning: no cluster of this CA is selected, so revoked certificates are renewed too: check `pando \
+                 certs revoked` before you send a folder to its holder",
+            );
+            return renew_folders(authority, &folders);
+        }
+    };
+    if matches!(Identity::load(&own), Err(IdentityError::Expired(_)))
+        && let Some(index) = folders.iter().position(|folder| folder.canonicalize().ok() == own.canonicalize().ok())
+    {
+        renew_folders(authority, &[folders.remove(index)])?;
+    }
+    let revoked = revocations(target).await.map_err(|why| {
+        why.context("the cluster does not say which certificates are revoked, so name the folders to renew")
+    })?;
+    for folder in folders {
+        let holder = authority.holder(&folder).map_err(failure)?;
+        let made = Authority::made_at(&folder).map_err(failure)?;
+        if revoked.iter().any(|one| one.name == holder.name && made <= one.until) {
+            let folder = folder.display();
+            stderr::eprint_message(format_args!("{folder} is not renewed, because its certificate is revoked"));
+        } else {
+            renew_folders(authority, &[folder])?;
+        }
+    }
+    Ok(())
+}
+
+async fn revocations(target: &Target) -> Result<Vec<Revocation>, Failure> {
+    match with(target, async |connection| connection.revocations(Freshness::Linearizable).await).await {
+        Ok(read) if read.view.confirmed => Ok(read.value),
+        Ok(read) => Err(Failure::unreached(anyhow!(unconfirmed(&read.view)))),
+        Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Checks every folder before it writes the first one.
+pub(super) fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Result<(), Failure> {
+    for folder in folders {
+        authority.holder(folder).map_err(failure)?;
+    }
+    for folder in folders {
+        let holder = authority.renew(folder).map_err(failure)?;
+        output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))?;
+    }
+    Ok(())
+}
+
+/// The folders next to and inside the CA's folder that hold a certificate of this CA, sorted by name.
+pub(super) fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<Vec<PathBuf>, Failure> {
+    let ca = std::path::absolute(ca).map_err(Failure::failed)?;
+    let mut found = Vec::new();
+    for around in ca.parent().into_iter().chain([ca.as_path()]) {
+        let unreadable = |error| Failure::failed(error).context(format!("{} cannot be read", around.display()));
+        for entry in std::fs::read_dir(around).map_err(unreadable)? {
+            let folder = entry.map_err(unreadable)?.path();
+            if folder != ca && authority.holder(&folder).is_ok() {
+                found.push(folder);
+            }
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// Renews every node that answers, and fails afterwards if one did not.
+async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failure> {
+    with(target, async |connection| {
+        let nodes = connection.nodes(Freshness::Linearizable).await?.value;
+        let renew = |node| async move { (node, renew_node(authority, connection, node).await) };
+        let mut renewals = stream::iter(nodes.iter().map(|row| &row.name)).map(renew).buffered(AT_ONCE);
+        let mut failed = Vec::new();
+        while let Some((node, renewed)) = renewals.next().await {
+            match renewed {
+                Ok(()) => output::emit(&format!("{:<9}  node {node}\n", "renewed"))?,
+                Err(why) => {
+                    _ = why.context(format!("node {node} was not renewed")).report();
+                    failed.push(node.as_str());
+                }
+            }
+        }
+        match failed.is_empty() {
+            true => Ok(()),
+            false => Err(Failure::failed(anyhow!("run this command again once it can reach {}", failed.join(", ")))),
+        }
+    })
+    .await
+}
+
+async fn renew_node(authority: &Authority, connection: &Connection, node: &NodeName) -> Result<(), Failure> {
+    let shown = connection.certificate(node, None).await?;
+    connection.certificate(node, Some(authority.extend(node, &shown).map_err(failure)?)).await.map(drop)
+}
