@@ -40,7 +40,7 @@ use pando_protocol::message::{Call, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{self, Members, Obituary};
 use pando_protocol::spec::{ResourceLimits, Signal};
-use pando_protocol::task_streams::{StreamStep, TaskCall};
+use pando_protocol::task_streams::{StreamStep, TaskCall, WindowSize};
 use pando_protocol::trouble::Trouble;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
@@ -159,11 +159,16 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Trends,
         PeerCall::CanWrite,
         PeerCall::Disk(vec!["/t".parse().unwrap()]),
+        task(StreamStep::Resize(WindowSize { rows: 24, columns: 300 })),
     ];
     golden.values("PeerCall", &calls);
-    // The test `wire` has samples of everything in a spec, so this call is compared without a survey.
+    // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.
     let command = pando_protocol::spec::Command { program: "app".into(), args: Vec::new() };
-    let prepare = PeerCall::Files(PeerFileCall::Prepare(pando_protocol::spec::ProcessSpec::new(command).into()));
+    let spec = pando_protocol::spec::ProcessSpec::new(command);
+    let check = PeerCall::Files(PeerFileCall::Check(vec!["/t/a".parse().unwrap()], spec.clone().into()));
+    let bytes = codec::encode::<{ codec::FRAME_LIMIT }>(&check).unwrap();
+    golden.bytes("PeerCheckFiles", &[("the folder of a child".into(), bytes)]);
+    let prepare = PeerCall::Files(PeerFileCall::Prepare(spec.into()));
     let bytes = codec::encode::<{ codec::FRAME_LIMIT }>(&prepare).unwrap();
     golden.bytes("PeerPrepare", &[("the files of a process".into(), bytes)]);
     let awaited = AwaitedReply { of: "/shop/orders".parse().unwrap(), number: 300, by: "till".parse().unwrap() };

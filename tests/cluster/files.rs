@@ -202,3 +202,56 @@ async fn a_lost_file_of_an_earlier_spec_blocks_a_revert_but_no_backup() {
     lose("two");
     refused(&cluster, "cluster snapshot save backup", "apply its spec again");
 }
+
+/// Runs a script in the folder `app`, and packs that as a reproducible build does.
+fn pack(cluster: &Cluster, script: &str) {
+    let line = format!("mkdir -p app && cd app && {script} && tar --mtime=2020-01-01 -cJf ../app.tar.xz .");
+    let status = std::process::Command::new("sh").args(["-c", &line]).current_dir(cluster.folder()).status();
+    assert!(status.unwrap().success());
+}
+
+#[tokio::test]
+async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_nothing() {
+    if !needs::programs(&["python3", "xz"]) {
+        return;
+    }
+    let mut cluster = one_voter(0).await;
+    let program = "#!/usr/bin/env python3\nimport price, time\nprint('costs', price.P, flush=True)\ntime.sleep(1000)";
+    fs::write(cluster.folder().join("run"), program).unwrap();
+    write_spec(&cluster, "files = [{ from = 'run', mode = '755' }, { from = 'app.tar.xz', unpack = true }]");
+    for price in [10, 20] {
+        pack(&cluster, &format!("mkdir -p log && echo P = {price} >price.py"));
+        done(&cluster, "apply t.toml --wait");
+        prints(&cluster, &format!("costs {price}")).await;
+    }
+
+    let before = cluster.row("/t/a").await.incarnation;
+    fs::write(cluster.node("n1").data().join("work/t/a/log/today"), "").unwrap();
+    pack(&cluster, "rmdir log && ln -s ../shared log");
+    refused(&cluster, "apply t.toml", "\"log/today\" is in the way");
+    write_spec(&cluster, "files = [{ from = 'run', to = 'price.py/run' }, { from = 'app.tar.xz', unpack = true }]");
+    refused(&cluster, "apply t.toml", "both a folder and a file");
+    write_spec(&cluster, "files = [{ from = 'run', to = 'log' }]");
+    refused(&cluster, "apply t.toml", "\"log/today\" is in the way");
+    assert_eq!(cluster.row("/t/a").await.incarnation, before);
+}
+
+#[tokio::test]
+async fn a_file_that_loses_its_majority_during_an_apply_is_sent_again() {
+    let mut cluster = one_voter(0).await;
+    let stored = cluster.node("n1").data().join(format!("files/stored/{}", Checksum::of(script("one").as_bytes())));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("from = 'http://{}/x', sha256 = '{}'", listener.local_addr().unwrap(), Checksum::of(b"x"));
+    // The download comes between the upload and the change.
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty).unwrap();
+        fs::remove_file(stored).unwrap();
+        write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").unwrap();
+    });
+    fs::write(cluster.folder().join("run"), script("one")).unwrap();
+    write_spec(&cluster, &format!("files = [{{ from = 'run', mode = '755' }}, {{ {url} }}]"));
+    done(&cluster, "apply t.toml --wait");
+    server.join().unwrap();
+    prints(&cluster, "one on n1").await;
+}

@@ -24,6 +24,8 @@ const FILE_LIMIT: Duration = Duration::from_secs(25);
 const PIECES_AT_ONCE: usize = 2;
 /// Without a terminal, a transfer prints a line this often.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// How often lost files are sent again. After that, the cluster refuses the spec.
+const RESENDS: usize = 2;
 const BAR_WIDTH: usize = 30;
 
 /// How much of a transfer is done.
@@ -50,7 +52,20 @@ impl Transfer {
 
 impl Connection {
     /// Sends the files that the voters lack, and waits until the nodes have downloaded those with a URL.
-    pub async fn send_files(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<(), Failure> {
+    pub async fn send_files(&self, sources: &SpecSources) -> Result<(), Failure> {
+        self.send_missing(sources).await?;
+        self.await_downloads(&sources.bundle.spec, &mut ProgressLine::new()).await?;
+        // If a voter has died meanwhile, a file may have lost its majority.
+        for _ in 0..RESENDS {
+            if self.send_missing(sources).await? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of bytes that it has sent.
+    async fn send_missing(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<usize, Failure> {
         let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
         let sizes: BTreeMap<Checksum, usize> =
             small.chain(packages.iter().flat_map(|one| one.pieces.iter().copied())).collect();
@@ -68,7 +83,7 @@ impl Connection {
                 self.send_pieces(package, pieces.collect(), &mut transfer).await?;
             }
         }
-        self.await_downloads(&bundle.spec, &mut transfer.line).await
+        Ok(transfer.sent)
     }
 
     async fn send_pieces(

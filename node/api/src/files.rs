@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use pando_node_consensus::control::{Control, members_of};
 use pando_node_host::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
 use pando_node_host::threads::Pool;
@@ -19,7 +19,7 @@ use pando_protocol::message::{Answer, Change, MemberChange, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, TreeSpec};
-use pando_supervision::cluster::Node;
+use pando_supervision::cluster::{Cluster, Node};
 use pando_supervision::tree::revert::spec_to_restore;
 use tokio::time::Instant;
 
@@ -29,6 +29,11 @@ use super::{Api, versions};
 /// Nodes with their addresses.
 type Addresses = BTreeMap<NodeName, String>;
 
+/// Nodes that know this version of the rules answer [`PeerFileCall::Check`].
+const CHECKS_SINCE: u32 = 8;
+/// The most children of a spec whose folders are checked at once. Others wait.
+const CHECKS_AT_ONCE: usize = 16;
+
 impl Api {
     /// Answers a client. Any voter can do that without the leader.
     pub(super) async fn file_call(&self, call: FileCall) -> Answer {
@@ -36,7 +41,7 @@ impl Api {
         versions::await_rules(control, added::FILES).await?;
         Ok(Reply::Files(match call {
             FileCall::Missing(files) => {
-                let answers = self.ask_nodes(voters(control), has(&files)?, FileHolders::is_majority).await;
+                let answers = self.ask_nodes(voters(control), has(&files)?, |answers| answers.decide(&files)).await;
                 FileReply::Missing(answers.without_majority(&files))
             }
             FileCall::Store(content) => FileReply::Stored(self.store_file(control, content).await?),
@@ -55,7 +60,8 @@ impl Api {
     /// Refuses a new or restored spec whose files are not available.
     pub(super) async fn admit_files(&self, control: &Control, change: &Change) -> Result<(), Rejection> {
         if let Operation::Apply(spec, _) = change.operation() {
-            return self.admit_sent_files(control, spec).await;
+            self.admit_sent_files(control, spec).await?;
+            return self.admit_small_files(control, spec).await;
         }
         let (Change::Revert { tree, to, .. } | Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. })) =
             change
@@ -65,6 +71,7 @@ impl Api {
         // The rules refuse a revert to a spec that does not exist.
         let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else { return Ok(()) };
         self.admit_sent_files(control, &kept.spec).await?;
+        self.admit_small_files(control, &kept.spec).await?;
         // A revert is urgent. It does not wait for a download that is still going on after its first second.
         let mut downloads = Vec::new();
         for (child, process) in kept.spec.children_with_files() {
@@ -105,13 +112,26 @@ impl Api {
             }
             if let Some(piece) = process.sent_files().find(|piece| missing.contains(piece)) {
                 let why = format!(
-                    "needs the piece {piece} of a folder, archive or image, which no majority of the voters has: name \
-                     the local path in the spec, so that `pando apply` sends it"
+                    "needs the piece {piece} of a folder, archive or image, which no majority of the voters has: apply \
+                     again; `pando apply` sends it if the spec names the local path"
                 );
                 return Err(Rejection::WrongState { path, why });
             }
         }
         Ok(())
+    }
+
+    /// Checks the folders of the children for which clients send no [`FileCall::Prepare`]. Slow nodes must not hold up
+    /// the change, so they check when the child starts.
+    async fn admit_small_files(&self, control: &Control, spec: &TreeSpec) -> Result<(), Rejection> {
+        let mut checks = Vec::new();
+        for (child, process) in spec.children_with_files() {
+            if !process.must_be_prepared() {
+                checks.push(self.check_ahead(control, child, Arc::new(process.clone())));
+            }
+        }
+        let all = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).try_collect::<Vec<_>>();
+        tokio::time::timeout(QUESTION_LIMIT, all).await.map_or(Ok(()), |checked| checked.map(drop))
     }
 
     /// Refuses to remove a voter while the remaining voters still have to copy files from it.
@@ -168,11 +188,33 @@ impl Api {
         spec: Arc<ProcessSpec>,
     ) -> Result<Vec<NodeName>, Rejection> {
         let call = PeerFileCall::Prepare(spec.clone());
-        let suits = |node: &Node| {
-            let is_able = node.too_old_for(&spec).is_none() && node.can_enforce(spec.needed_abilities());
-            is_able && spec.place.require.is_subset(&node.labels)
-        };
-        self.download_ahead(control, child, suits, call).await
+        let busy = self.download_ahead(control, child.clone(), |node| can_run(node, &spec), call).await?;
+        if busy.is_empty() { self.check_ahead(control, child, spec).await } else { Ok(busy) }
+    }
+
+    /// Lets the child's nodes look for conflicts of paths, if its files change. Returns those that are still looking.
+    async fn check_ahead(
+        &self,
+        control: &Control,
+        child: Path,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Vec<NodeName>, Rejection> {
+        let cluster = control.cluster();
+        let mut folders: BTreeMap<NodeName, Vec<Path>> = BTreeMap::new();
+        for path in cluster.walk(&child) {
+            if let Some((old, run)) = cluster.process(&path).zip(cluster.run(&path))
+                && !old.spec.is_transitory()
+                && (old.spec.files != spec.files || old.spec.packages != spec.packages)
+            {
+                folders.entry(run.node.clone()).or_default().push(path);
+            }
+        }
+        // Only a node can tell whether a package conflicts with another entry of the spec.
+        let may_overlap = !spec.packages.is_empty() && spec.packages.len() + spec.files.len() > 1;
+        let mut nodes = nodes_ahead(&cluster, &child, |node| can_run(node, &spec));
+        nodes.retain(|name, _| checks_folders(control, name) && (may_overlap || folders.contains_key(name)));
+        let call = |name: &NodeName| PeerFileCall::Check(folders.get(name).cloned().unwrap_or_default(), spec.clone());
+        self.ask_each(nodes, call, |answers| answers.failure.is_some()).await.unfinished(child)
     }
 
     /// Returns the nodes that are still downloading. A node that does not answer downloads when the child starts.
@@ -183,22 +225,8 @@ impl Api {
         suits: impl Fn(&Node) -> bool,
         call: PeerFileCall,
     ) -> Result<Vec<NodeName>, Rejection> {
-        let cluster = control.cluster();
-        let homes: BTreeSet<_> =
-            cluster.walk(&child).iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
-        let (mut nodes, mut others): (Addresses, Addresses) = (cluster.nodes.iter())
-            .filter(|(_, node)| node.current.is_some() && !node.drained && suits(node))
-            .map(|(name, node)| (name.clone(), node.address.clone()))
-            .partition(|(name, _)| homes.contains(name));
-        if nodes.is_empty() {
-            nodes.extend(others.pop_first());
-        }
-        let answers = self.ask_nodes(nodes, call, |answers| answers.failure.is_some()).await;
-        if let Some((node, why)) = answers.failure {
-            let why = format!("would not start, so nothing was changed: {node} {why}");
-            return Err(Rejection::WrongState { path: child, why });
-        }
-        Ok(answers.has.into_iter().filter(|(_, has)| has.is_empty()).map(|(name, _)| name).collect())
+        let nodes = nodes_ahead(&control.cluster(), &child, suits);
+        self.ask_nodes(nodes, call, |answers| answers.failure.is_some()).await.unfinished(child)
     }
 
     /// Asks all nodes at once, and returns as soon as the answers are `enough`.
@@ -208,10 +236,19 @@ impl Api {
         call: PeerFileCall,
         enough: impl Fn(&FileHolders) -> bool,
     ) -> FileHolders {
+        self.ask_each(nodes, |_| call.clone(), enough).await
+    }
+
+    async fn ask_each(
+        &self,
+        nodes: Addresses,
+        call_for: impl Fn(&NodeName) -> PeerFileCall,
+        enough: impl Fn(&FileHolders) -> bool,
+    ) -> FileHolders {
         let mut answers = FileHolders { asked: nodes.len(), has: BTreeMap::new(), failure: None };
         let mut asking = FuturesUnordered::new();
         for (name, address) in nodes {
-            let call = call.clone();
+            let call = call_for(&name);
             asking.push(async move { (self.ask_node(&name, &address, call).await, name) });
         }
         while !enough(&answers)
@@ -248,10 +285,50 @@ impl FileHolders {
         self.has.len() > self.asked / 2
     }
 
-    fn without_majority(&self, files: &BTreeSet<Checksum>) -> BTreeSet<Checksum> {
-        let copies = |file: &Checksum| self.has.values().filter(|has| has.contains(file)).count();
-        files.iter().copied().filter(|file| copies(file) <= self.asked / 2).collect()
+    fn copies(&self, file: &Checksum) -> usize {
+        self.has.values().filter(|has| has.contains(file)).count()
     }
+
+    fn without_majority(&self, files: &BTreeSet<Checksum>) -> BTreeSet<Checksum> {
+        files.iter().copied().filter(|file| self.copies(file) <= self.asked / 2).collect()
+    }
+
+    /// Whether no further answer can give one of these files a majority.
+    fn decide(&self, files: &BTreeSet<Checksum>) -> bool {
+        let silent = self.asked - self.has.len();
+        self.without_majority(files).iter().all(|file| self.copies(file) + silent <= self.asked / 2)
+    }
+
+    /// The nodes that still prepare the files of a child. Fails if one of the nodes has failed.
+    fn unfinished(self, child: Path) -> Result<Vec<NodeName>, Rejection> {
+        if let Some((node, why)) = self.failure {
+            let why = format!("would not start, so nothing was changed: {node} {why}");
+            return Err(Rejection::WrongState { path: child, why });
+        }
+        Ok(self.has.into_iter().filter(|(_, has)| has.is_empty()).map(|(name, _)| name).collect())
+    }
+}
+
+/// The suitable nodes that run a child, or else one other. A child may restart on its node even if that is drained.
+fn nodes_ahead(cluster: &Cluster, child: &Path, suits: impl Fn(&Node) -> bool) -> Addresses {
+    let homes: BTreeSet<_> = cluster.walk(child).iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
+    let (mut nodes, mut others): (Addresses, Addresses) = (cluster.nodes.iter())
+        .filter(|(name, node)| node.current.is_some() && (!node.drained || homes.contains(name)) && suits(node))
+        .map(|(name, node)| (name.clone(), node.address.clone()))
+        .partition(|(name, _)| homes.contains(name));
+    if nodes.is_empty() {
+        nodes.extend(others.pop_first());
+    }
+    nodes
+}
+
+fn can_run(node: &Node, spec: &ProcessSpec) -> bool {
+    let is_able = node.too_old_for(spec).is_none() && node.can_enforce(spec.needed_abilities());
+    is_able && spec.place.require.is_subset(&node.labels)
+}
+
+pub(super) fn checks_folders(control: &Control, node: &NodeName) -> bool {
+    control.cluster().nodes.get(node).is_some_and(|node| node.rules >= CHECKS_SINCE)
 }
 
 fn has(files: &BTreeSet<Checksum>) -> Result<PeerFileCall, Rejection> {

@@ -14,6 +14,7 @@ use pando_supervision::report::turns::{FileWish, file_wishes, has_file_wishes};
 use tokio::time::sleep;
 
 use super::Api;
+use super::files::checks_folders;
 
 /// The shortest time between two reads of the state, however busy the log is.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -42,7 +43,14 @@ impl Api {
     /// What fails here is tried again in the next round.
     async fn fetch(self: &Arc<Self>, control: &Control, FileWish { node, spec, runs, problem: known }: FileWish) {
         let Some(address) = control.cluster().nodes.get(&node).map(|node| node.address.clone()) else { return };
-        let problem = match self.ask_node(&node, &address, PeerFileCall::Prepare(spec)).await {
+        let mut answer = self.ask_node(&node, &address, PeerFileCall::Prepare(spec.clone())).await;
+        let has_arrived = matches!(&answer, Some(PeerFileAnswer::Has(files)) if !files.is_empty());
+        // The node may have a folder from an earlier stay of the child.
+        if has_arrived && checks_folders(control, &node) && !spec.is_transitory() {
+            let children = runs.iter().map(|(child, _)| child.clone()).collect();
+            answer = self.ask_node(&node, &address, PeerFileCall::Check(children, spec)).await;
+        }
+        let problem = match answer {
             Some(PeerFileAnswer::Has(files)) if !files.is_empty() => None,
             // Only the first failure enters the log, so that a server which stays down does not fill it.
             Some(PeerFileAnswer::Failed(why)) if known.is_none() => Some(why),

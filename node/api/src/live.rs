@@ -79,13 +79,12 @@ impl Api {
     /// Completes a short answer.
     pub(super) async fn add_live_runs(&self, cluster: &Cluster, scope: LiveScope, found: &mut Found) {
         let notifies = |row: &TreeRow| cluster.process(&row.path).is_some_and(|process| process.spec.notifies());
-        let downloads = |row: &TreeRow| {
-            let has_url = |process: &Process| process.spec.files.iter().any(|file| file.url.is_some());
-            row.state == State::Starting && cluster.process(&row.path).is_some_and(has_url)
+        let awaits_files = |row: &TreeRow| {
+            row.state == State::Starting && cluster.process(&row.path).is_some_and(|process| process.spec.has_files())
         };
         let rows = rows_of(found)
             .iter()
-            .filter(|row| if row.pid.is_some() { scope.with_usage || notifies(row) } else { downloads(row) });
+            .filter(|row| if row.pid.is_some() { scope.with_usage || notifies(row) } else { awaits_files(row) });
         let nodes = rows.filter_map(|row| row.node.clone()).collect();
         self.ask_for_live_runs(cluster, nodes, scope).await.add_to(found);
     }

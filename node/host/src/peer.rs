@@ -162,6 +162,9 @@ pub enum PeerFileCall {
     /// Fetches and unpacks all files of a process. The answer names one of the files once all are ready. If that takes
     /// long, the node answers early and names none.
     Prepare(Arc<ProcessSpec>),
+    /// Checks that the files of a process can be written to the folders of these children. The answer is that of
+    /// `Prepare`. Only nodes that know version 8 of the rules can read it.
+    Check(Vec<Path>, Arc<ProcessSpec>),
 }
 
 /// The answer to a [`PeerFileCall`].

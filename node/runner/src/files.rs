@@ -8,15 +8,18 @@
 
 mod archive;
 mod awaited;
+mod conflicts;
 mod download;
 mod eviction;
 mod folder;
+mod folder_turns;
 mod image;
 mod install;
 mod leftovers;
 mod named;
 mod packages;
 mod proxies;
+mod release;
 mod shared_work;
 mod unpacked;
 mod web;
@@ -44,6 +47,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
 pub use self::folder::{FileFolder, SparingWriter};
+use self::folder_turns::{FolderTurns, StepLength};
 use self::install::ChildFolder;
 pub use self::leftovers::RecentStarts;
 use self::shared_work::SharedWork;
@@ -52,7 +56,7 @@ pub use self::unpacked::unpacked_folder;
 /// The files of this node. It is cheap to clone.
 #[derive(Clone)]
 pub struct NodeFiles {
-    /// The runs that wait for a download.
+    /// The runs that wait for their files.
     pub awaited: AwaitedFiles,
     /// The children that were started lately, whose folders must not be cleared.
     pub starts: RecentStarts,
@@ -62,14 +66,15 @@ pub struct NodeFiles {
     cache: FileFolder,
     downloads: Downloads,
     others: Option<(NodeName, Peers, Directory)>,
-    /// The locks for writing to the folders of children. A hash of the folder's name selects the lock, so two runs of
-    /// one child never write to its folder at once.
-    installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
+    /// Two runs of one child never write to its folder at once.
+    turns: Arc<FolderTurns>,
     /// This lock lets only one file at a time be fetched from the voters, so that the workers of a pool do not all
     /// fetch the same file.
     fetching: Arc<Mutex<()>>,
     /// The downloads in progress that fetch all files of a spec before a run needs them, by the checksum of the spec.
     preparing: SharedWork<Checksum>,
+    /// The searches for conflicts of paths, by the checksum of the children and their spec.
+    checking: SharedWork<Checksum>,
     /// The archives and images that are being fetched and unpacked, by their target folder.
     unpacking: SharedWork<PathBuf>,
     /// This lock lets only one archive at a time be unpacked, so that the disk stays responsive for the Raft log.
@@ -90,9 +95,10 @@ impl NodeFiles {
             downloads: Downloads::new(cache.clone()),
             cache,
             others: None,
-            installing: Arc::default(),
+            turns: Arc::default(),
             fetching: Arc::default(),
             preparing: SharedWork::default(),
+            checking: SharedWork::default(),
             unpacking: SharedWork::default(),
             unpacking_turn: Arc::default(),
             changed: Arc::default(),
@@ -134,18 +140,8 @@ impl NodeFiles {
                     Err(_) => Ok(BTreeSet::new()),
                 }
             }
-            PeerFileCall::Prepare(spec) => {
-                let first = spec
-                    .files
-                    .iter()
-                    .map(|file| file.checksum)
-                    .chain(spec.all_packages().flat_map(|one| one.pieces.iter().copied()))
-                    .next();
-                match timeout(DOWNLOAD_POLL, self.prepare(spec)).await {
-                    Ok(done) => done.map(|()| first.into_iter().collect()),
-                    Err(_) => Ok(BTreeSet::new()),
-                }
-            }
+            PeerFileCall::Prepare(spec) => answer_early(&spec, self.prepare(spec.clone())).await,
+            PeerFileCall::Check(children, spec) => answer_early(&spec, self.check(children, spec.clone())).await,
         };
         has.map_or_else(PeerFileAnswer::Failed, PeerFileAnswer::Has)
     }
@@ -167,21 +163,16 @@ impl NodeFiles {
         child: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
-        // First remove the individual files that only the previous spec had. An archive of the new spec may contain
-        // files with the same names, which a later removal would delete.
+        let shown = self.awaited.add(path, run);
+        self.install_packages(&shown, child, &spec).await?;
         let known = spec.clone();
-        if !spec.is_transitory() {
-            self.in_folder(child, move |folder| folder.update_list(&known.files)).await?;
-        }
-        self.install_packages((path, run), child, &spec).await?;
-        let known = spec.clone();
-        let missing = self.in_folder(child, move |folder| Ok(folder.missing(&known.files))).await?;
+        let missing = self.in_folder(child, StepLength::Short, move |folder| Ok(folder.missing(&known.files))).await?;
         for file in missing {
-            let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
+            let source = || shown.during_download(&file.to, self.source(&file, &spec));
             // Try the copy twice. If the node's stored file is damaged, the first copy deletes it, and the second call
             // of `source` fetches it again.
-            if self.copy(child, &file, self.source(&file, &spec).await?).await.is_err() {
-                self.copy(child, &file, self.source(&file, &spec).await?).await?;
+            if self.copy(child, &file, source().await?).await.is_err() {
+                self.copy(child, &file, source().await?).await?;
             }
         }
         Ok(())
@@ -189,7 +180,8 @@ impl NodeFiles {
 
     async fn copy(&self, child: &str, file: &ChildFile, from: FileFolder) -> Result<(), String> {
         let file = file.clone();
-        self.in_folder(child, move |folder| folder.copy(&file, &from)).await
+        let length = if file.url.is_some() { StepLength::Long } else { StepLength::Short };
+        self.in_folder(child, length, move |folder| folder.copy(&file, &from)).await
     }
 
     /// Brings a file onto this node, and returns the folder that has it.
@@ -228,10 +220,10 @@ impl NodeFiles {
     async fn in_folder<T: Send + 'static>(
         &self,
         child: &str,
+        length: StepLength,
         step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let lock = &self.installing[crc32c::crc32c(child.as_bytes()) as usize % INSTALLS_AT_ONCE];
-        let turn = lock.clone().lock_owned().await;
+        let turn = self.turns.take(child, length).await;
         let folder = ChildFolder::new(&self.data, child);
         on_own_thread(move || {
             let _turn = turn; // The step continues even if its run is cancelled.
@@ -277,6 +269,16 @@ impl fmt::Debug for NodeFiles {
     }
 }
 
+/// Names one file of the spec if `work` succeeds in time, and none if it is still going on.
+async fn answer_early(
+    spec: &ProcessSpec,
+    work: impl Future<Output = Result<(), String>>,
+) -> Result<BTreeSet<Checksum>, String> {
+    let Ok(done) = timeout(DOWNLOAD_POLL, work).await else { return Ok(BTreeSet::new()) };
+    let pieces = spec.all_packages().flat_map(|one| one.pieces.iter().copied());
+    done.map(|()| spec.files.iter().map(|file| file.checksum).chain(pieces).take(1).collect())
+}
+
 /// Runs a blocking function on a new thread. It may take minutes, and so must not occupy one of the node's few shared
 /// disk threads.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
@@ -304,5 +306,6 @@ const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts to fetch a file from the voters.
 const FETCH_AGAIN: Duration = Duration::from_millis(250);
-/// The most children whose folders are written at once. Others wait.
-const INSTALLS_AT_ONCE: usize = 8;
+
+#[cfg(test)]
+mod tests;

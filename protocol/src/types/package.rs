@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use serde::{Deserialize, Serialize};
 
 use crate::types::checksum::Checksum;
+use crate::types::codec::table as added;
 
 /// The most bytes in the files of one entry of `files`, or in an image.
 pub const MAX_PACKAGE_BYTES: u64 = 1 << 30;
@@ -67,6 +68,8 @@ pub enum ArchiveFormat {
     Zstd,
     /// Zip.
     Zip,
+    /// Tar, compressed with xz.
+    Xz,
 }
 
 impl ArchiveFormat {
@@ -76,12 +79,25 @@ impl ArchiveFormat {
         stream.take(512).read_to_end(&mut start)?;
         match start.as_slice() {
             [0x1f, 0x8b, 8, ..] => Ok(Self::Gzip),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Ok(Self::Zstd),
+            // A zstd stream may begin with a skippable frame.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Ok(Self::Zstd),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Ok(Self::Xz),
             [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Ok(Self::Zip),
-            _ if start.get(257..262) == Some(b"ustar") || start == [0; 512] => Ok(Self::Tar),
-            _ => Err(io::Error::other("it is not a tar, tar.gz, tar.zst or zip archive: pack it as one of these")),
+            _ if start.get(257..262) == Some(b"ustar") || start == [0; 512] || is_tar_header(&start) => Ok(Self::Tar),
+            _ => Err(io::Error::other(
+                "it is not a tar, tar.gz, tar.xz, tar.zst or zip archive: pack it as one of these",
+            )),
         }
     }
+}
+
+/// The oldest tar format has no signature, so only the checksum identifies its header.
+fn is_tar_header(block: &[u8]) -> bool {
+    if block.len() != 512 {
+        return false;
+    }
+    let sum: u32 = block[..148].iter().chain(&[b' '; 8]).chain(&block[156..]).copied().map(u32::from).sum();
+    u32::from_str_radix(String::from_utf8_lossy(&block[148..156]).trim_matches([' ', '\0']), 8) == Ok(sum)
 }
 
 /// The container in which a child runs.
@@ -92,12 +108,18 @@ pub struct Image {
     pub archive: Package,
     /// The files and folders of the node that the container sees.
     pub mounts: Vec<Mount>,
+    /// The arguments that replace the image's `CMD`.
+    #[serde(default, with = "added::ArgsKey")]
+    pub args: Option<Vec<String>>,
+    /// Whether the spec names SIGTERM as its stop signal. Otherwise that default stands for the image's `STOPSIGNAL`.
+    #[serde(default, with = "added::ImageSigterm")]
+    pub stops_with_sigterm: bool,
 }
 
 impl Image {
     /// An image without mounts.
     pub fn new(archive: Package) -> Self {
-        Self { archive, mounts: Vec::new() }
+        Self { archive, mounts: Vec::new(), args: None, stops_with_sigterm: false }
     }
 }
 
@@ -105,10 +127,13 @@ impl Image {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Mount {
-    /// The absolute path on the node.
+    /// The absolute path on the node, or a path below the child's own folder.
     pub from: String,
     /// The absolute path in the container.
     pub to: String,
     /// Whether the container may only read the mount.
     pub read_only: bool,
+    /// Whether `from` begins in the child's own folder.
+    #[serde(default, with = "added::OwnMount")]
+    pub is_own: bool,
 }

@@ -2,12 +2,15 @@
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 mod formats;
+mod settings;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use pando_node_guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
+use pando_protocol::package::PackageKind;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -16,8 +19,8 @@ use super::archive::Unpacker;
 
 /// The most bytes in one of the JSON files of an image.
 const MAX_JSON: u64 = 4 << 20;
-/// The greatest depth to which the indexes of an OCI image (lists of images or of further indexes) may be nested.
-const MAX_INDEXES: usize = 4;
+/// The most entries in all indexes (lists of images or of further indexes) of an archive. One with more is refused.
+const MAX_LISTED: usize = 1_000;
 
 /// The paths of an image's configuration and layers in its archive. Each entry in the `manifest.json` of `docker save`
 /// has this form.
@@ -31,75 +34,104 @@ struct ImageFiles {
 /// Unpacks an image into `folder`.
 pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<()> {
     let parts = Parts(folder.join("archive"));
-    Unpacker::new(&parts.0, false)?.unpack(archive)?;
+    Unpacker::new(&parts.0, PackageKind::Archive)?.unpack(archive)?;
     let files = parts.only_image()?;
     let config: ImageConfiguration = parts.json(&files.config)?;
-    if !config.platform.is_own() {
-        let Platform { os, architecture } = config.platform;
-        let own = own_architecture();
-        return Err(io::Error::other(format!("it is for {os}/{architecture}: build it with --platform linux/{own}")));
+    let checksums = config.rootfs.and_then(|layers| layers.diff_ids).unwrap_or_default();
+    if !checksums.is_empty() && checksums.len() != files.layers.len() {
+        let (found, stated) = (files.layers.len(), checksums.len());
+        return Err(io::Error::other(format!("it has {found} layers instead of {stated}: save the image again")));
     }
-    let mut root = Unpacker::new(&folder.join(CONTENT_FOLDER), true)?;
-    files.layers.iter().try_for_each(|layer| root.unpack(parts.open(layer)?))?;
-    let process = config.config.unwrap_or_default();
-    let settings = ImageSettings {
-        command: [process.entrypoint, process.cmd].into_iter().flatten().flatten().collect(),
-        env: process.env.unwrap_or_default(),
-        cwd: process.working_dir.unwrap_or_default(),
-        user: process.user.unwrap_or_default(),
-    };
+    let mut root = Unpacker::new(&folder.join(CONTENT_FOLDER), PackageKind::Image)?;
+    for (number, layer) in files.layers.iter().enumerate() {
+        let found = root.unpack(parts.open(layer)?)?;
+        if checksums.get(number).is_some_and(|stated| found.iter().all(|one| *stated != format!("sha256:{one}"))) {
+            return Err(io::Error::other(format!("its layer {layer:?} has a wrong checksum: save the image again")));
+        }
+    }
+    let settings = ImageSettings::try_from(config.config.unwrap_or_default())?;
     fs::write(folder.join(SETTINGS_FILE), serde_json::to_vec(&settings)?)?;
     fs::remove_dir_all(&parts.0)
+}
+
+/// An image that an archive lists. Its files may be absent if it is for another platform.
+type ListedImage = (Platform, io::Result<ImageFiles>);
+
+fn wrong_platform(images: &[ListedImage]) -> io::Error {
+    // An attestation has the platform unknown/unknown.
+    let real = images.iter().map(|(platform, _)| platform).filter(|platform| platform.os != "unknown");
+    let names: BTreeSet<_> = real.map(|platform| format!("{}/{}", platform.os, platform.architecture)).collect();
+    if names.is_empty() {
+        return io::Error::other("it has no image: save exactly one");
+    }
+    let (names, own) = (Vec::from_iter(names).join(" and "), own_architecture());
+    io::Error::other(format!("it is for {names}: build it with --platform linux/{own}"))
 }
 
 /// The folder with the files of an archive.
 struct Parts(PathBuf);
 
 impl Parts {
+    /// The image for this machine. Of several variants it takes the lowest, so that all nodes run the same one.
     fn only_image(&self) -> io::Result<ImageFiles> {
-        let mut images = match ["manifest.json", "index.json"].map(|name| self.0.join(name).exists()) {
-            [true, _] => self.json("manifest.json".as_ref())?,
-            [false, true] => self.images_of_index("index.json".as_ref(), MAX_INDEXES)?,
-            [false, false] => {
-                return Err(io::Error::other(
-                    "it is not an image: make the archive with `docker save`, not `docker export`",
-                ));
+        let (own, others): (Vec<_>, Vec<_>) = self.images()?.into_iter().partition(|(platform, _)| platform.is_own());
+        let lowest = own.iter().map(|(platform, _)| platform.level().to_owned()).min().unwrap_or_default();
+        // Several tags may name one image.
+        let mut images = BTreeMap::new();
+        for (_, files) in own.into_iter().filter(|(platform, _)| platform.level() == lowest) {
+            let files = files?;
+            images.insert(files.config.clone(), files);
+        }
+        if images.len() > 1 {
+            let (count, own) = (images.len(), own_architecture());
+            return Err(io::Error::other(format!("it has {count} images for linux/{own}: save exactly one")));
+        }
+        // The configuration may contradict the index.
+        let image = self.with_platform(images.into_values().next().ok_or_else(|| wrong_platform(&others))?)?;
+        if image.0.is_own() { image.1 } else { Err(wrong_platform(&[image])) }
+    }
+
+    fn images(&self) -> io::Result<Vec<ListedImage>> {
+        match ["manifest.json", "index.json"].map(|name| self.0.join(name).exists()) {
+            [true, _] => {
+                let listed: Vec<ImageFiles> = self.json("manifest.json".as_ref())?;
+                listed.into_iter().map(|files| self.with_platform(files)).collect()
             }
-        };
-        match images.len() {
-            1 => Ok(images.remove(0)),
-            count => Err(io::Error::other(format!(
-                "it has {count} images for linux/{}: save exactly one",
-                own_architecture()
-            ))),
+            [false, true] => self.images_of_index(),
+            [false, false] => {
+                Err(io::Error::other("it is not an image: make the archive with `docker save`, not `docker export`"))
+            }
         }
     }
 
-    /// The images of an index that are built for this machine. An index also lists images for other platforms, and
-    /// attestations.
-    fn images_of_index(&self, index: &Path, depth_left: usize) -> io::Result<Vec<ImageFiles>> {
-        let (index, mut images): (ImageIndex, _) = (self.json(index)?, Vec::new());
-        for entry in &index.manifests {
-            if entry.platform.as_ref().is_some_and(|platform| !platform.is_own()) {
+    fn images_of_index(&self) -> io::Result<Vec<ListedImage>> {
+        let mut open = self.json::<ImageIndex>("index.json".as_ref())?.manifests;
+        let (mut images, mut listed) = (Vec::new(), open.len());
+        while let Some(entry) = open.pop() {
+            if listed > MAX_LISTED {
+                return Err(io::Error::other(format!("it lists more than {MAX_LISTED} images: save exactly one")));
+            }
+            let is_index = entry.media_type.contains("index") || entry.media_type.contains("list");
+            if is_index && entry.platform.as_ref().is_none_or(Platform::is_own) {
+                let inner = self.json::<ImageIndex>(&entry.file())?.manifests;
+                listed += inner.len();
+                open.extend(inner);
                 continue;
             }
-            let kind = &entry.media_type;
-            if (kind.contains("index") || kind.contains("list")) && depth_left > 0 {
-                images.extend(self.images_of_index(&entry.file(), depth_left - 1)?);
-            } else {
-                let manifest: ImageManifest = self.json(&entry.file())?;
-                images.push(ImageFiles {
-                    config: manifest.config.file(),
-                    layers: manifest.layers.iter().map(Descriptor::file).collect(),
-                });
-            }
-            // Several tags may name one image.
-            images.dedup_by(|one, other| one.config == other.config);
-            if images.len() > 1 {
-                break;
-            }
+            let files = self.json(&entry.file()).map(|manifest: ImageManifest| ImageFiles {
+                config: manifest.config.file(),
+                layers: manifest.layers.iter().map(Descriptor::file).collect(),
+            });
+            images.push(match entry.platform {
+                Some(platform) => (platform, files),
+                None => self.with_platform(files?)?,
+            });
         }
         Ok(images)
+    }
+
+    fn with_platform(&self, files: ImageFiles) -> io::Result<ListedImage> {
+        Ok((self.json(&files.config)?, Ok(files)))
     }
 
     fn json<T: DeserializeOwned>(&self, name: &Path) -> io::Result<T> {

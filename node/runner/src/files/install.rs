@@ -4,6 +4,7 @@
 //! file is replaced by a rename instead of being written in place.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -13,9 +14,12 @@ use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::spec::ProcessSpec;
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 
+use super::conflicts::PlannedPaths;
 use super::folder::{FileFolder, SparingWriter, copy_checked};
+use super::release::{self, Release};
 use super::writer::{FolderWriter, below, enter};
 
 /// The temporary name of a file while it is being written.
@@ -37,18 +41,62 @@ impl ChildFolder {
         Self { work: data.join("work"), child: format!("/{own_folder}"), lists: data.join("files/installed") }
     }
 
-    /// Removes the files that only the previous spec had.
-    pub fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
+    /// Whether the packages of a spec are installed, and need not be copied again.
+    pub fn has_packages(&self, spec: &ProcessSpec) -> bool {
+        let Ok(mut child) = self.writer(false) else { return spec.packages.is_empty() };
+        // A small file that leaves may have covered a file of a package.
+        let dropped = self.dropped(&spec.files);
+        release::is_installed(&spec.packages, &mut child)
+            && (dropped.is_empty() || dropped.is_disjoint(&release::earlier_paths(&mut child)))
+    }
+
+    /// Fails if the files cannot be written without deleting data of the child. `release` is `None` if the packages
+    /// stay as they are.
+    pub fn check(&self, files: &[ChildFile], release: Option<&Release>) -> Result<(), String> {
+        let planned = PlannedPaths::new(release, files)?;
+        let Ok(mut child) = self.writer(false) else { return Ok(()) };
+        let mut leaving = self.dropped(files);
+        if release.is_some() {
+            leaving.append(&mut release::earlier_paths(&mut child));
+        }
+        let Some((path, obstacle)) = planned.obstacle(&leaving, &mut child) else { return Ok(()) };
+        let folder = format!("{}{}", self.work.display(), self.child);
+        Err(format!("cannot write {path:?} in {folder}, because {obstacle:?} is in the way: move or remove it there"))
+    }
+
+    /// Removes what only the previous spec had, and installs the packages if they have changed.
+    pub fn update(&self, spec: &ProcessSpec, release: Option<&Release>) -> Result<(), String> {
+        let cannot_write = |error| format!("cannot write its files: {error}");
+        self.check(&spec.files, release)?;
+        // The small files go first, because a package may bring files with the same names.
+        if !spec.is_transitory() {
+            self.update_list(&spec.files)?;
+        }
+        let mut child = self.writer(true).map_err(cannot_write)?;
+        let Some(release) = release else { return Ok(()) };
+        release.install(&mut child).map_err(cannot_write)?;
+        if spec.is_transitory() { Ok(()) } else { self.note_unpacked(release, &mut child).map_err(cannot_write) }
+    }
+
+    /// The small files that only the previous spec had. One that the child has changed is the child's data instead.
+    fn dropped(&self, files: &[ChildFile]) -> BTreeSet<PathBuf> {
+        let old = fs::read_to_string(self.list()).unwrap_or_default();
+        (old.lines().filter_map(|line| line.split_once(' ')))
+            .filter(|(_, path)| files.iter().all(|file| file.to != *path))
+            .filter(|(checksum, path)| checksum.parse().is_ok_and(|checksum| self.mode_of(path, checksum).is_some()))
+            .map(|(_, path)| path.into())
+            .collect()
+    }
+
+    /// Removes the small files that only the previous spec had.
+    fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
         let list = self.list();
         let old = fs::read_to_string(&list).unwrap_or_default();
         let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
         if old != new {
-            for (checksum, path) in old.lines().filter_map(|line| line.split_once(' ')) {
-                // A file that the child has changed counts as the child's data, and is not removed.
-                let is_unchanged = || checksum.parse().is_ok_and(|checksum| self.mode_of(path, checksum).is_some());
-                if files.iter().all(|file| file.to != path) && is_unchanged() {
-                    _ = self.remove(path, AtFlags::empty());
-                }
+            for path in self.dropped(files) {
+                _ = self.writer(false).and_then(|mut child| remove_bytecode_of(&path, &mut child));
+                _ = self.remove(&path.to_string_lossy(), AtFlags::empty());
             }
             let written = match files {
                 [] => fs::remove_file(&list),
@@ -61,9 +109,9 @@ impl ChildFolder {
 
     /// Records what was copied from archives, so that [`Self::uninstall`] can tell it from what the child writes. The
     /// record has a fingerprint, a space, a path and a zero byte for each entry.
-    pub fn note_unpacked(&self, paths: &[PathBuf], child: &mut FolderWriter) -> io::Result<()> {
+    fn note_unpacked(&self, release: &Release, child: &mut FolderWriter) -> io::Result<()> {
         let mut record = Vec::new();
-        for path in paths {
+        for (path, _) in release.paths() {
             if let Ok(fingerprint) = child.fingerprint(path) {
                 record.extend([fingerprint.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"].concat());
             }
@@ -80,14 +128,15 @@ impl ChildFolder {
     /// Removes the files that Pando has put here and the child has not changed, and then the lists of them.
     pub fn uninstall(&self) -> io::Result<()> {
         let record = fs::read(self.unpacked_list()).unwrap_or_default();
-        let mut child = FolderWriter::of_child(self.parent("", false)?.0);
+        let mut child = self.writer(false)?;
         // Without its own list, the folder counts as empty if the child returns.
-        child.remove(super::unpacked::LIST.as_ref())?;
+        child.remove(release::LIST.as_ref())?;
         self.update_list(&[]).map_err(io::Error::other)?;
         for entry in record.rsplit(|byte| *byte == 0) {
             let Some(space) = entry.iter().position(|byte| *byte == b' ') else { continue };
             let path = below(OsStr::from_bytes(&entry[space + 1..]).as_ref())?;
             if child.fingerprint(&path).is_ok_and(|now| now.as_bytes() == &entry[..space]) {
+                _ = remove_bytecode_of(&path, &mut child);
                 // This fails for a folder that holds files of the child.
                 _ = child.remove(&path);
             }
@@ -112,6 +161,12 @@ impl ChildFolder {
 
     pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
         let copied = self.parent(&file.to, true).and_then(|(folder, name)| {
+            let (mut child, path) = (self.writer(false)?, FilePath::new(&file.to));
+            child.remove_hollow_folder(path)?;
+            let old_time = child.metadata(path).and_then(|old| old.modified().ok());
+            if old_time.is_some() {
+                remove_bytecode_of(path, &mut child)?;
+            }
             let remove_partial = || _ = unlinkat(&folder, PARTIAL, AtFlags::empty());
             remove_partial();
             let flags = CAREFUL | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
@@ -122,6 +177,7 @@ impl ChildFolder {
             _ = fchown(&target, Some(owner.st_uid), Some(owner.st_gid));
             from.copy_to(file.checksum, &mut SparingWriter(&target))
                 .and_then(|()| target.set_permissions(Permissions::from_mode(file.mode)))
+                .and_then(|()| old_time.map_or(Ok(()), |old| target.set_modified(release::time_after(old))))
                 .and_then(|()| Ok(renameat(&folder, PARTIAL, &folder, name)?))
                 .inspect_err(|_| remove_partial())
         });
@@ -155,10 +211,14 @@ impl ChildFolder {
         Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
     }
 
-    /// Creates the child's folder, and returns a writer for copying unpacked archives into it.
-    pub fn writer(&self) -> io::Result<FolderWriter> {
-        self.parent("", true).map(|(folder, _)| FolderWriter::of_child(folder))
+    fn writer(&self, creates: bool) -> io::Result<FolderWriter> {
+        self.parent("", creates).map(|(folder, _)| FolderWriter::of_child(folder))
     }
+}
+
+/// Other files than Python's leave the bytecode alone, because it may belong to a package that stays.
+fn remove_bytecode_of(path: &FilePath, child: &mut FolderWriter) -> io::Result<()> {
+    if path.extension().is_some_and(|ending| ending == "py") { child.remove_bytecode_beside(path) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::{fs, io};
 use pando_protocol::ids::Path;
 use tokio::time::Instant;
 
+use super::folder_turns::StepLength;
 use super::install::ChildFolder;
 use super::{NodeFiles, on_own_thread};
 use crate::work_folders::{folder_of, subfolders};
@@ -57,8 +58,10 @@ impl NodeFiles {
         for child in children {
             let is_gone = self.still_gone(gone, asked);
             let uninstall = move |folder: ChildFolder| is_gone().and_then(|()| folder.uninstall());
-            self.in_folder(&child.as_str()[1..], move |folder| uninstall(folder).map_err(|error| error.to_string()))
-                .await?;
+            self.in_folder(&child.as_str()[1..], StepLength::Long, move |folder| {
+                uninstall(folder).map_err(|error| error.to_string())
+            })
+            .await?;
         }
         let (folder, is_gone) = (folder_of(&self.data, gone), self.still_gone(gone, asked));
         on_own_thread(move || {

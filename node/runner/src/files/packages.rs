@@ -2,16 +2,24 @@
 //! of the archives into the folders of children.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pando_node_host::threads::DiskThreads;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::files::{Checksum, ChildFile};
-use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::ids::Path;
 use pando_protocol::package::{Package, PackageKind};
 use pando_protocol::spec::ProcessSpec;
 
+use super::awaited::AwaitedFile;
+use super::conflicts::PlannedPaths;
+use super::folder_turns::StepLength;
+use super::release::Release;
 use super::unpacked::{self, unpacked_folder};
-use super::{NodeFiles, on_own_thread};
+use super::{DOWNLOAD_POLL, NodeFiles, QUESTION_LIMIT, on_own_thread};
+
+/// How long a slow check stays passed. A client asks again until all nodes have finished in the same round.
+const PASSED_FOR: Duration = Duration::from_secs(60);
 
 impl NodeFiles {
     /// Fetches all files of a spec to this node before a run needs them. The work continues if this future is dropped.
@@ -30,36 +38,61 @@ impl NodeFiles {
         self.preparing.finish(key, work).await
     }
 
+    /// Checks that the files of a spec fit each other and the folders of these children. It changes no folder. The work
+    /// continues if this future is dropped.
+    pub(super) async fn check(&self, children: Vec<Path>, spec: Arc<ProcessSpec>) -> Result<(), String> {
+        let files = self.clone();
+        let key = Checksum::of(&codec::encode::<FRAME_LIMIT>(&(&children, &spec)).unwrap_or_default());
+        let work = async move {
+            for package in &spec.packages {
+                files.unpack(package, &spec).await?;
+            }
+            let (data, known) = (files.data.clone(), spec.clone());
+            let list = move || {
+                let release = Release::open(&data, &known.packages).map_err(cannot_read)?;
+                PlannedPaths::new(Some(&release), &known.files)?;
+                Ok(Arc::new(release))
+            };
+            let release = on_own_thread(list).await?;
+            let length = if spec.packages.is_empty() { StepLength::Short } else { StepLength::Long };
+            for child in children {
+                let (spec, release) = (spec.clone(), release.clone());
+                let check = move |folder: super::ChildFolder| {
+                    folder.check(&spec.files, (!folder.has_packages(&spec)).then_some(&*release))
+                };
+                files.in_folder(&child.as_str()[1..], length, check).await?;
+            }
+            Ok(())
+        };
+        let kept_for = |has_passed, took| match has_passed {
+            _ if took < DOWNLOAD_POLL / 2 => None,
+            true => Some(PASSED_FOR),
+            false => Some(QUESTION_LIMIT),
+        };
+        self.checking.finish_and_keep(key, work, kept_for).await
+    }
+
     /// Makes sure that the run's container image is unpacked on this node, and that the content of the spec's archives
-    /// is in the run's folder `child`.
+    /// is in the run's folder `child`. It also removes what only the previous spec had.
     pub(super) async fn install_packages(
         &self,
-        (path, run): (&Path, Incarnation),
+        shown: &AwaitedFile,
         child: &str,
         spec: &Arc<ProcessSpec>,
     ) -> Result<(), String> {
-        let cannot_write = |error| format!("cannot write its files: {error}");
-        let data = self.data.clone();
         let known = spec.clone();
-        let check = move |folder: super::ChildFolder| {
-            Ok(unpacked::are_installed(&data, &known.packages, &mut folder.writer().map_err(cannot_write)?))
-        };
-        let are_installed = self.in_folder(child, check).await?;
+        let are_installed =
+            self.in_folder(child, StepLength::Short, move |folder| Ok(folder.has_packages(&known))).await?;
         for package in spec.all_packages().filter(|package| !are_installed || package.kind == PackageKind::Image) {
-            let _shown = self.awaited.add(path, run, name_of(package));
-            self.unpack(package, spec).await?;
-        }
-        if are_installed {
-            return Ok(());
+            shown.during_download(name_of(package), self.unpack(package, spec)).await?;
         }
         let data = self.data.clone();
         let spec = spec.clone();
-        let install = move |folder: super::ChildFolder| {
-            let mut child = folder.writer().map_err(cannot_write)?;
-            let written = unpacked::install(&data, &spec.packages, &mut child).map_err(cannot_write)?;
-            if spec.is_transitory() { Ok(()) } else { folder.note_unpacked(&written, &mut child).map_err(cannot_write) }
+        let update = move |folder: super::ChildFolder| {
+            let release = (!are_installed).then(|| Release::open(&data, &spec.packages));
+            folder.update(&spec, release.transpose().map_err(cannot_read)?.as_ref())
         };
-        self.in_folder(child, install).await
+        self.in_folder(child, if are_installed { StepLength::Short } else { StepLength::Long }, update).await
     }
 
     /// Fetches and unpacks an archive or image, unless this node has done so already. Concurrent calls for the same one
@@ -90,6 +123,10 @@ impl NodeFiles {
         };
         self.unpacking.finish(key, work).await
     }
+}
+
+fn cannot_read(error: std::io::Error) -> String {
+    format!("cannot read its unpacked files: {error}")
 }
 
 /// The name by which status and error messages refer to an archive or image.

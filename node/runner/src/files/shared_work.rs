@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use pando_node_host::threads::Pool;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::QUESTION_LIMIT;
 
@@ -28,15 +30,27 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
         key: K,
         work: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), String> {
+        self.finish_and_keep(key, work, |has_succeeded, _| (!has_succeeded).then_some(QUESTION_LIMIT)).await
+    }
+
+    /// Works like [`Self::finish`]. `kept_for` learns whether the work succeeded and how long it took, and says for how
+    /// long later callers get the same result.
+    pub async fn finish_and_keep(
+        &self,
+        key: K,
+        work: impl Future<Output = Result<(), String>> + Send + 'static,
+        kept_for: fn(bool, Duration) -> Option<Duration>,
+    ) -> Result<(), String> {
         let begin = || {
             let ((report, outcome), all, key) = (watch::channel(None), self.clone(), key.clone());
             Pool::Work.handle().spawn(async move {
+                let begun = Instant::now();
                 let result = work.await;
-                if result.is_err() {
-                    // Publish the error, but leave the operation in the map for a while. A client that polls for the
-                    // result then sees the error, instead of starting the operation again.
+                if let Some(time) = kept_for(result.is_ok(), begun.elapsed()) {
+                    // Publish the result, but leave the operation in the map for a while. A client that polls for the
+                    // result then sees it, instead of starting the operation again.
                     report.send_replace(Some(result.clone()));
-                    tokio::time::sleep(QUESTION_LIMIT).await;
+                    tokio::time::sleep(time).await;
                 }
                 all.in_progress().remove(&key);
                 report.send_replace(Some(result));

@@ -11,22 +11,25 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
 use pando_node_host::disk::room;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, chownat, linkat, mkdirat, openat, statat, symlinkat, unlinkat};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, chownat, linkat, mkdirat, mknodat, openat, statat, symlinkat, unlinkat,
+};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// The folder in which Python keeps the bytecode of the files beside it.
+pub(super) const BYTECODE: &str = "__pycache__";
 /// The most components in the path of an archive entry. Deleting a folder later takes one open file descriptor for each
 /// level.
-const MAX_DEPTH: usize = 100;
+pub(super) const MAX_DEPTH: usize = 100;
 
 /// Writes entries below one folder. All paths must come from [`below`].
 pub(super) struct FolderWriter {
     root: File,
     /// The folder that was opened last. Most entries are in the same folder as the previous entry.
     last: Option<(PathBuf, OwnedFd)>,
-    /// Whether a file may replace a folder that is not empty. This is false in a child's own folder, which may hold the
-    /// child's data.
+    /// Whether a file may replace a folder that is not empty. Only the layers of an image may do that.
     replaces_folders: bool,
 }
 
@@ -43,9 +46,9 @@ pub(super) fn below(name: &Path) -> io::Result<PathBuf> {
 
 impl FolderWriter {
     /// Creates a folder that only the node uses.
-    pub fn create(root: &Path) -> io::Result<Self> {
+    pub fn create(root: &Path, replaces_folders: bool) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        Ok(Self { root: File::open(root)?, last: None, replaces_folders: true })
+        Ok(Self { root: File::open(root)?, last: None, replaces_folders })
     }
 
     /// Writes into the own folder of a child.
@@ -71,6 +74,29 @@ impl FolderWriter {
         self.replace(path, |above, name| openat(above, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
     }
 
+    /// Makes a named pipe, and opens it.
+    pub fn pipe(&mut self, path: &Path) -> io::Result<File> {
+        self.replace(path, |above, name| mknodat(above, name, FileType::Fifo, Mode::RUSR, 0))?;
+        self.read(path)
+    }
+
+    /// Describes an entry, if it can be reached without a symbolic link.
+    pub fn metadata(&mut self, path: &Path) -> Option<fs::Metadata> {
+        let (above, name) = self.parent(path, false).ok()?;
+        pinned(above).join(name).symlink_metadata().ok()
+    }
+
+    /// The target of an entry, if it is a symbolic link.
+    pub fn target_of(&mut self, path: &Path) -> Option<PathBuf> {
+        let (above, name) = self.parent(path, false).ok()?;
+        pinned(above).join(name).read_link().ok()
+    }
+
+    /// Whether the folder of a path exists, and can be reached without a symbolic link.
+    pub fn has_folder_of(&mut self, path: &Path) -> bool {
+        self.parent(path, false).is_ok()
+    }
+
     /// Opens a file for reading.
     pub fn read(&mut self, path: &Path) -> io::Result<File> {
         let (above, name) = self.parent(path, false)?;
@@ -84,6 +110,10 @@ impl FolderWriter {
 
     /// Creates a hard link to a file below the folder.
     pub fn hard_link(&mut self, path: &Path, first: &Path) -> io::Result<()> {
+        // If tar is given a file twice, it stores a link from the file to itself.
+        if path == first && self.metadata(path).is_some() {
+            return Ok(());
+        }
         let (source, source_name) = self.parent(first, false)?;
         let source = source.try_clone()?;
         self.replace(path, |above, name| linkat(&source, source_name, above, name, AtFlags::empty()))
@@ -122,6 +152,27 @@ impl FolderWriter {
                 other => Ok(other?),
             });
         removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
+    /// Removes Python's bytecode beside a file. Python compares only the size and the second of a source file, and for
+    /// some bytecode nothing at all.
+    pub fn remove_bytecode_beside(&mut self, path: &Path) -> io::Result<()> {
+        if self.metadata(&path.with_file_name(BYTECODE)).is_some_and(|found| found.is_dir()) {
+            fs::remove_dir_all(pinned(self.parent(path, false)?.0).join(BYTECODE))?;
+        }
+        Ok(())
+    }
+
+    /// Makes way for a file, by removing a folder that holds only bytecode and other such folders.
+    pub fn remove_hollow_folder(&mut self, path: &Path) -> io::Result<()> {
+        if !self.metadata(path).is_some_and(|found| found.is_dir()) {
+            return Ok(());
+        }
+        self.remove_bytecode_beside(&path.join(BYTECODE))?;
+        for name in self.names_in(path)? {
+            self.remove_hollow_folder(&below(&path.join(name))?)?;
+        }
+        self.remove(path)
     }
 
     fn replace<T>(&mut self, path: &Path, make: impl Fn(&OwnedFd, &OsStr) -> Result<T, Errno>) -> io::Result<T> {

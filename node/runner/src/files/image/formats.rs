@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::settings::ProcessSettings;
+
 /// A list of images, or of further indexes.
 #[derive(Deserialize)]
 pub(super) struct ImageIndex {
@@ -38,11 +40,17 @@ impl Descriptor {
 pub(super) struct Platform {
     pub os: String,
     pub architecture: String,
+    variant: Option<String>,
 }
 
 impl Platform {
     pub fn is_own(&self) -> bool {
         self.os == "linux" && self.architecture == own_architecture()
+    }
+
+    /// Orders the variants of an architecture, such as amd64 and amd64/v3. The lowest runs on the most processors.
+    pub fn level(&self) -> &str {
+        self.variant.as_deref().unwrap_or_default()
     }
 }
 
@@ -60,18 +68,12 @@ pub(super) fn own_architecture() -> &'static str {
 /// The settings of an image.
 #[derive(Deserialize)]
 pub(super) struct ImageConfiguration {
-    #[serde(flatten)]
-    pub platform: Platform,
     pub config: Option<ProcessSettings>,
+    pub rootfs: Option<LayerChecksums>,
 }
 
-/// How to start the process of an image. Docker writes `null` for a setting that is missing.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct ProcessSettings {
-    pub entrypoint: Option<Vec<String>>,
-    pub cmd: Option<Vec<String>>,
-    pub env: Option<Vec<String>>,
-    pub working_dir: Option<String>,
-    pub user: Option<String>,
+/// The checksums of an image's layers after decompression.
+#[derive(Deserialize)]
+pub(super) struct LayerChecksums {
+    pub diff_ids: Option<Vec<String>>,
 }

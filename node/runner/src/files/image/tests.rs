@@ -23,18 +23,25 @@ fn descriptor(media_type: &str, name: &str) -> Value {
     json!({ "mediaType": media_type, "digest": format!("sha256:{name}"), "size": 1 })
 }
 
-/// Unpacks an OCI archive with a nested index, which lists an attestation and one image with this configuration.
 fn unpack_with(config: &Value) -> io::Result<TempDir> {
+    unpack_for(own_architecture(), config)
+}
+
+/// Unpacks an OCI archive with a nested index. That lists an attestation, an image with this configuration, and a
+/// variant for newer processors.
+fn unpack_for(architecture: &str, config: &Value) -> io::Result<TempDir> {
+    let mut newer = descriptor(MANIFEST, "absent");
+    newer["platform"] = json!({ "os": "linux", "architecture": architecture, "variant": "v9" });
     let mut attestation = descriptor(MANIFEST, "absent");
     attestation["platform"] = json!({ "os": "unknown", "architecture": "unknown" });
     let mut image = descriptor(MANIFEST, "manifest");
-    image["platform"] = json!({ "os": "linux", "architecture": own_architecture(), "variant": "v8" });
+    image["platform"] = json!({ "os": "linux", "architecture": architecture, "variant": "v8" });
     let outer =
         json!({ "schemaVersion": 2, "manifests": [descriptor("application/vnd.oci.image.index.v1+json", "index")] });
     let manifest = json!({ "config": descriptor("config", "config"), "layers": [descriptor("layer", "layer")] });
     let archive = tar_of(&[
         ("index.json", outer.to_string().into()),
-        ("blobs/sha256/index", json!({ "manifests": [attestation, image] }).to_string().into()),
+        ("blobs/sha256/index", json!({ "manifests": [attestation, newer, image] }).to_string().into()),
         ("blobs/sha256/manifest", manifest.to_string().into()),
         ("blobs/sha256/config", config.to_string().into()),
         ("blobs/sha256/layer", tar_of(&[("hello", b"world".to_vec())])),
@@ -68,4 +75,25 @@ fn an_image_for_another_platform_is_refused() {
 fn a_configuration_without_a_platform_is_refused() {
     let error = unpack_with(&json!({ "config": {} })).unwrap_err().to_string();
     assert!(error.contains("is not valid: missing field `os`"), "{error}");
+}
+
+#[test]
+fn an_index_without_this_platform_is_refused_with_those_that_it_has() {
+    let error = unpack_for("mips", &json!({})).unwrap_err().to_string();
+    assert!(error.contains("it is for linux/mips: build it with --platform linux/"), "{error}");
+}
+
+#[test]
+fn the_layers_must_be_those_that_the_configuration_names() {
+    let id = |content: &[u8]| format!("sha256:{}", pando_protocol::files::Checksum::of(content));
+    let mut layer = tar_of(&[("hello", b"world".to_vec())]);
+    let right = id(&layer);
+    let with = |ids: &[&str]| {
+        unpack_with(&json!({ "os": "linux", "architecture": own_architecture(), "rootfs": { "diff_ids": ids } }))
+    };
+    with(&[&right]).unwrap();
+    layer.resize(10_240, 0);
+    with(&[&id(&layer)]).unwrap();
+    assert!(with(&[&id(b"other")]).unwrap_err().to_string().contains("wrong checksum"));
+    assert!(with(&[&right, &right]).unwrap_err().to_string().contains("instead of 2"));
 }

@@ -1,0 +1,69 @@
+//! Finds the paths of a spec that cannot be written, before anything is changed. All functions block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use pando_protocol::files::ChildFile;
+
+use super::release::Release;
+use super::writer::{BYTECODE, FolderWriter, MAX_DEPTH};
+
+/// The paths that an update writes.
+pub(super) struct PlannedPaths<'p>(BTreeMap<&'p Path, Planned>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Planned {
+    /// A file or a link. It cannot replace a folder with files of the child.
+    File,
+    /// A folder of a package. It replaces a file or a link.
+    Folder,
+    /// A folder that only leads to other paths. It replaces nothing that the child has made.
+    Above,
+}
+
+impl<'p> PlannedPaths<'p> {
+    /// Fails if the entries of the spec contradict each other.
+    pub fn new(release: Option<&'p Release>, files: &'p [ChildFile]) -> Result<Self, String> {
+        let small = files.iter().map(|file| (Path::new(&file.to), false));
+        let mut paths = BTreeMap::new();
+        for (path, is_folder) in release.into_iter().flat_map(Release::paths).chain(small) {
+            let own = (path, if is_folder { Planned::Folder } else { Planned::File });
+            let above = path.ancestors().skip(1).map(|folder| (folder, Planned::Above));
+            for (path, planned) in [own].into_iter().chain(above) {
+                match paths.get(path) {
+                    None => _ = paths.insert(path, planned),
+                    Some(known) if (*known == Planned::File) == (planned == Planned::File) => break,
+                    Some(_) => {
+                        return Err(format!(
+                            "cannot make {path:?} both a folder and a file or link: give an entry of files another `to`"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(Self(paths))
+    }
+
+    /// A planned path that cannot be written, and the entry of the child that is in its way. The update removes or
+    /// replaces the paths in `leaving`.
+    pub fn obstacle(&self, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<(&'p Path, PathBuf)> {
+        self.0.iter().find_map(|(path, planned)| match (planned, child.metadata(path)?.is_dir()) {
+            (Planned::File, true) | (Planned::Above, false) => Some((*path, staying_file(path, leaving, child)?)),
+            _ => None,
+        })
+    }
+}
+
+/// An entry at or below `path` that an update must not remove.
+fn staying_file(path: &Path, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<PathBuf> {
+    if !child.metadata(path)?.is_dir() {
+        return (!leaving.contains(path)).then(|| path.into());
+    }
+    match child.names_in(path) {
+        Ok(_) if path.ends_with(BYTECODE) => None,
+        Ok(names) if path.iter().count() < MAX_DEPTH => {
+            names.iter().find_map(|name| staying_file(&path.join(name), leaving, child))
+        }
+        _ => Some(path.into()),
+    }
+}
