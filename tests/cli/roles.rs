@@ -39,7 +39,7 @@ const READING: [&str; 30] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 45] = [
+const CHANGING: [&str; 46] = [
     "certs revoke till",
     "apply t.toml",
     "delete t",
@@ -54,6 +54,7 @@ const CHANGING: [&str; 45] = [
     "spawn /t/fed a",
     "despawn /t/fed/a",
     "run -- true",
+    "exec /t/stay -- true",
     "reload /t/stay",
     "revert t",
     "job run /t/stay",

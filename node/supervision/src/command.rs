@@ -361,6 +361,8 @@ event_kinds! {
     MessagesRetried = "messages_retried",
     /// An operator changed where a child stays.
     ChildRehomed = "child_rehomed",
+    /// An admin ran a command like a child.
+    CommandExecuted = "command_executed",
 }
 
 /// The leader and the members of the Raft group.

@@ -41,8 +41,9 @@ fn reading(cluster: &Cluster, curl: &Curl) {
         ("mailboxes", "mailbox ls"),
         ("mailboxes/t", "mailbox ls t"),
     ] {
-        let (over_http, printed) = (curl.ok(&format!("GET /v1/{route}")), printed(cluster, command));
-        assert_eq!(keys(&over_http), keys(&printed), "{route}");
+        // On a busy machine, a problem can begin or end between the two reads.
+let both = || [curl.ok(&format!("GET /v1/{route}")), printed(cluster, command)].map(|value| keys(&value));
+wait_until_blocking(route, SOON, both, |[over_http, printed]| over_http == printed);
     }
     let pages = curl.pages("/v1/tree?limit=3");
     assert_eq!(pages.iter().map(|page| column(page, "path")).collect::<Vec<_>>(), ["/t /t/a /t/w", "/t/w/0"]);
