@@ -68,10 +68,10 @@ pub fn hint_at_edition(sources: &SpecSources) {
 
 /// Leaves out empty folders and an explicit SIGTERM if the cluster cannot take them, so that such a spec still applies.
 pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
-    if sources.stops_image_with_sigterm()
+    if sources.bundle.spec.stops_image_with_sigterm()
         && connection.cluster(Freshness::Stale).await?.value.rules < Some(IMAGE_SIGNALS.since)
     {
-        sources.leave_out_explicit_sigterm();
+        sources.bundle.spec.leave_out_explicit_sigterm();
         stderr::eprint_message(
             "pando: warning: an image's stop signal may win over SIGTERM: apply again after the upgrade",
         );

@@ -80,8 +80,10 @@ impl Api {
                 continue;
             }
             for file in process.files.iter().filter(|file| file.url.is_some()) {
-                let (suits, call) =
-                    (|_: &NodeName, node: &Node| process.place.require.is_subset(&node.labels), PeerFileCall::Download(file.clone()));
+                let (suits, call) = (
+                    |_: &NodeName, node: &Node| process.place.require.is_subset(&node.labels),
+                    PeerFileCall::Download(file.clone()),
+                );
                 downloads.push(self.download_ahead(control, child.clone(), suits, call).boxed());
             }
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::SpecSources;
 use crate::types::ids::Path;
 use crate::types::package::ArchiveFormat;
-use crate::types::spec::{Pool, Work};
+use crate::types::spec::{Pool, TreeSpec, Work};
 
 /// A larger file in the archive of an image is not its configuration.
 const MAX_CONFIGURATION: u64 = 4 << 20;
@@ -28,16 +28,18 @@ impl SpecSources {
         });
         volumes.collect()
     }
+}
 
+impl TreeSpec {
     /// Whether a child replaces the stop signal of its image with SIGTERM.
     pub fn stops_image_with_sigterm(&self) -> bool {
-        let children = self.bundle.spec.children_with_files();
+        let children = self.children_with_files();
         children.iter().any(|(_, process)| process.image.as_ref().is_some_and(|image| image.stops_with_sigterm))
     }
 
     /// Treats an explicit SIGTERM like the default, so that an older cluster accepts the spec.
     pub fn leave_out_explicit_sigterm(&mut self) {
-        self.bundle.spec.edit_work(&mut |_, work| {
+        self.edit_work(&mut |_, work| {
             if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
                 Arc::make_mut(process).image.iter_mut().for_each(|image| image.stops_with_sigterm = false);
             }

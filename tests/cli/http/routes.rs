@@ -42,8 +42,8 @@ fn reading(cluster: &Cluster, curl: &Curl) {
         ("mailboxes/t", "mailbox ls t"),
     ] {
         // On a busy machine, a problem can begin or end between the two reads.
-let both = || [curl.ok(&format!("GET /v1/{route}")), printed(cluster, command)].map(|value| keys(&value));
-wait_until_blocking(route, SOON, both, |[over_http, printed]| over_http == printed);
+        let both = || [curl.ok(&format!("GET /v1/{route}")), printed(cluster, command)].map(|value| keys(&value));
+        wait_until_blocking(route, SOON, both, |[over_http, printed]| over_http == printed);
     }
     let pages = curl.pages("/v1/tree?limit=3");
     assert_eq!(pages.iter().map(|page| column(page, "path")).collect::<Vec<_>>(), ["/t /t/a /t/w", "/t/w/0"]);

@@ -12,7 +12,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
-use crate::placement::fit::{crowds, suits, has_room, is_its_node, obstacle, rank, takes};
+use crate::placement::fit::{crowds, has_room, is_its_node, obstacle, rank, suits, takes};
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
 use crate::state::colocated::CachedView;

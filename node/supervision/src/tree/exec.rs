@@ -62,7 +62,11 @@ fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, 
     let history =
         cluster.member(path).filter(|_| !child.spec.is_transitory()).into_iter().flat_map(|member| &member.history);
     let last = history.filter_map(|entry| entry.cause.innermost()).max_by_key(|ending| ending.incarnation);
-    let name = cluster.run(path).map(|run| &run.node).or_else(|| last?.node.as_ref());
+    let name = cluster
+        .run(path)
+        .map(|run| &run.node)
+        .or(child.home.as_ref().map(|home| &home.node))
+        .or_else(|| last?.node.as_ref());
     let name = name.ok_or("has no folder on any node: start it first")?;
     let obstacle = match cluster.nodes.get(name).filter(|node| node.current.is_some()) {
         None => "is down: try again when it is back",

@@ -196,7 +196,8 @@ impl Transition<'_> {
             (Some(Wish::Restart), _) => None,
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
                 let process = self.cluster.process(path).filter(|_| may_move_alone(&self.cluster, path));
-                let known = self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(node, known, one)));
+                let known =
+                    self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(node, known, one)));
                 let known =
                     known.filter(|known| process.is_some_and(|one| exclusion(path, one, node, known).is_none()));
                 let Some(session) = known.and_then(|known| known.current) else {
