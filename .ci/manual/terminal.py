@@ -45,6 +45,7 @@ class Terminal:
         home.chmod(0o711)  # Children with another user have their folders below it.
         (home / "examples").symlink_to(REPOSITORY / "examples")
         (home / "protocol").symlink_to(REPOSITORY / "protocol")
+        (home / "tests").symlink_to(REPOSITORY / "tests")
         (home / "target").mkdir()
         (home / "target/debug").symlink_to(programs)
 
