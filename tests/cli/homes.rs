@@ -34,7 +34,12 @@ async fn a_child_survives_a_reboot_of_its_drained_node_and_never_starts_in_a_wro
     shows(&cluster, "logs t/db", "2 rows").await;
 
     fs::write(folder.join(".pando-home"), "7").unwrap();
-    pando(&cluster, "restart t/db").with_code(0);
+    // A tree that is restored from a backup still knows its folder.
+    for command in
+        ["cluster snapshot save backup", "delete t --wait", "cluster snapshot restore backup --tree t", "start t"]
+    {
+        pando(&cluster, command).with_code(0);
+    }
     shows(&cluster, "explain t/db", "belongs to another folder").await;
     pando(&cluster, "rehome t/db --accept").with_code(0);
     shows(&cluster, "logs t/db", "3 rows").await;

@@ -205,3 +205,33 @@ fn a_failed_migration_does_not_keep_a_spare_from_covering_a_drain() {
     assert_eq!(node_of(&mut world, "/t/web/1"), "");
     assert_eq!(world.sim.cluster.process(&path("/t/web/0")).unwrap().spec.env["V"], "3");
 }
+
+#[test]
+fn a_failed_start_elsewhere_does_not_decide_where_the_key_ties_a_child() {
+    let mut world = with(&spec("place.node = 'n3'"));
+    world.stop(DB);
+    world.apply(&spec(""));
+    world.change(Change::Start(path(DB))).unwrap();
+    world.sim.act(&"n1".parse().unwrap()).unwrap();
+    world.exit(DB, ExitHow::StartFailed("no such program".into()), None);
+    world.apply(&spec(STAY));
+    assert_eq!(node_of(&mut world, DB), "n3");
+}
+
+#[test]
+fn a_drain_waits_neither_for_what_a_pinned_child_needs_nor_for_one_that_is_down() {
+    let mut world = with(&written("name = 't'", &[("cache", ""), ("db", "place.node = 'n1'\nafter = 'cache'")]));
+    drain(&mut world, "n1");
+    assert_eq!(report::staying_runs(&world.sim.cluster, &"n1".parse().unwrap()).len(), 2);
+    world.leave("n1");
+    assert_eq!(node_of(&mut world, "/t/cache"), "n2");
+    assert_eq!(world.change(Change::Drain("n1".parse().unwrap())).unwrap().differences, []);
+}
+
+#[test]
+fn a_new_place_ends_the_wait_for_an_upgrade() {
+    let mut world = with(&spec("on_disconnect = 'keep'"));
+    change(&mut world, Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap()))).unwrap();
+    world.apply(&spec("on_disconnect = 'keep'\nplace.node = 'n2'"));
+    assert_eq!(node_of(&mut world, DB), "n2");
+}

@@ -118,9 +118,12 @@ impl Child<'_, '_> {
         let node = process.home_folder().and(process.only_node())?;
         let is_gone = !self.facts.cluster.nodes.contains_key(node) && self.row.waiting.is_some();
         let (cause, action) = match process.wrong_folder() {
-            Some(why) => {
-                (why, format!("restore that folder; `pando rehome {path} --accept` starts it with what is there now"))
-            }
+            Some(why) => (
+                why,
+                format!(
+                    "stop it, restore that folder, and start it; `pando rehome {path} --accept` starts it with what is there now"
+                ),
+            ),
             None if is_gone => (
                 format!("{node} is not a node of this cluster"),
                 format!("restore its folder on a node, and run `pando rehome {path} --to NODE`"),

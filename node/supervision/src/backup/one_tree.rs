@@ -79,6 +79,11 @@ impl Transition<'_> {
         let differences = self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Apply)?;
         _ = self.operator_stop(root);
         for (path, member) in &saved.members {
+            if let Some(old) = member.process().filter(|old| old.home_folder().is_some())
+                && self.cluster.process(path).is_some()
+            {
+                self.process(path).home.clone_from(&old.home);
+            }
             // Stop or quarantine the member again, as in the backup. That fails for children that were started on
             // demand, because they are not restored, so ignore the error.
             _ = match member.hold {

@@ -9,11 +9,13 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::placement::fit::lacking_labels;
+use crate::placement::pinned::Pins;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, Stage, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 impl Transition<'_> {
     /// Marks a node as drained, so that it gets no more work and its children move away. Returns the children whose
@@ -42,7 +44,8 @@ impl Transition<'_> {
         }
         let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
         let paths = ran.filter(|path| is_missed_since_it_left(&self.cluster, path, name));
-        moves.extend(paths.cloned());
+        let (cluster, mut pins) = (&*self.cluster, Pins::default());
+        moves.extend(paths.filter(|path| !cluster.follows(RULES_8) || !pins.is_pinned(cluster, path, name)).cloned());
         let difference = |path| Difference::new(path, DifferenceKind::Moved);
         Ok(moves.into_iter().map(difference).collect())
     }

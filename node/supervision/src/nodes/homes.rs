@@ -99,15 +99,21 @@ pub fn staying_runs(cluster: &Cluster, node: &NodeName) -> Vec<Move> {
     let mut pins = Pins::default();
     let may_stay = |path: &Path| !is_temporary(cluster, path) && !cluster.is_on_every_node(path);
     let pinned = BTreeSet::from_iter(runs.iter().filter(|path| may_stay(path) && pins.is_pinned(cluster, path, node)));
+    // A child leaves only after those that depend on it. If such a dependent can leave, it is itself missing from the list.
+    let is_needed = |path: &&Path| {
+        !pinned.is_empty()
+            && !cluster.is_job(path)
+            && is_drained(cluster, node)
+            && has_dependent_on_its_node(cluster, path)
+    };
+    let pinned = &pinned | &runs.iter().filter(is_needed).collect();
     let groups = BTreeSet::from_iter(pinned.iter().filter_map(|path| group_of(cluster, path)));
     let mut plans = BTreeMap::new();
     let stays = |path: &&Path| {
         if cluster.is_job(path) || pinned.contains(path) {
             return pinned.contains(path);
         }
-        if cluster.is_on_every_node(path) {
-            return !pinned.is_empty() && has_dependent_on_its_node(cluster, path);
-        }
+
         let whole = moves_as_one(cluster, path).unwrap_or_else(|| (*path).clone());
         let takes_one_along = || moving_with(cluster, path).leaving.iter().any(|other| pinned.contains(other));
         group_of(cluster, path).is_some_and(|group| groups.contains(&group))

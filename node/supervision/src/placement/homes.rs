@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use pando_protocol::cause::ExitHow;
+use pando_protocol::cause::{Cause, CauseClass, ExitHow};
 use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Pool, TreeSpec, Work};
 
@@ -50,6 +51,7 @@ impl Transition<'_> {
         let process = self.process(path);
         if process.spec.place.stay
             && run.stopping.is_none()
+            && process.may_run_on(&run.node)
             && let Some(folder) = process.home_folder_mut()
         {
             folder.marked_by.get_or_insert(run.incarnation);
@@ -81,7 +83,17 @@ impl Transition<'_> {
     }
 
     /// Call this before a new spec takes effect. A child to which it gives `place.stay` stays where it has last run.
-    pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec) {
+    pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec, differences: &[Difference]) {
+        // An upgrade may have been given up, so a new `place` wins over the wait for it.
+        for Difference { path, .. } in differences.iter().filter(|one| one.keys.iter().any(|key| key == "place")) {
+            if self
+                .cluster
+                .process(path)
+                .is_some_and(|process| process.home.is_some() && process.home_folder().is_none())
+            {
+                self.untie(path);
+            }
+        }
         let paths = Vec::from_iter(staying(spec).flat_map(|(top, _)| self.cluster.walk(&top)));
         for path in paths {
             let is_new = |process: &Process| !process.spec.place.stay && process.home_folder().is_none();
@@ -149,9 +161,16 @@ fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
     Some(at)
 }
 
-/// The node of the current run, or else that of the last one.
+/// The node of the newest run that may have had a process, or else that of the current run.
 pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
-    cluster.run(path).map(|run| &run.node).or_else(|| cluster.member(path)?.last_cause()?.innermost()?.node.as_ref())
+    let run = cluster.run(path);
+    if let Some(run) = run.filter(|run| run.stage != Stage::Assigned) {
+        return Some(&run.node);
+    }
+    let never_ran =
+        |cause: &Cause| cause.class == CauseClass::StartFailed || cause.message.contains("before it started");
+    let mut endings = cluster.member(path)?.history.iter().rev().filter_map(|entry| entry.cause.innermost());
+    endings.find(|cause| !never_ran(cause)).and_then(|cause| cause.node.as_ref()).or(run.map(|run| &run.node))
 }
 
 /// During a rolling update, a child stays if either its old or its new spec says so.

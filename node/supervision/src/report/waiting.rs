@@ -190,7 +190,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
                 Some(turn_to_stop(&first))
             }
             ProcessPhase::Assigned(_) if let Some(why) = member.process().and_then(Process::wrong_folder) => {
-                Some(format!("{why}; restore that folder, or see `pando rehome --help`"))
+                Some(format!("{why}; stop it and restore that folder, or see `pando rehome --help`"))
             }
             ProcessPhase::Assigned(run) if run.awaits_dependency() => awaited_dependency(cluster, path),
             ProcessPhase::Assigned(run) if let Some(awaited) = liveness::awaited(cluster, path, run) => Some(awaited),

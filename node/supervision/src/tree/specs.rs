@@ -95,7 +95,7 @@ impl Transition<'_> {
             return Ok(differences);
         }
         self.review_jobs_before(&spec);
-        self.tie_to_last_nodes(&spec);
+        self.tie_to_last_nodes(&spec, &differences);
         share(&mut spec, &self.cluster);
         let spec = Arc::new(spec);
         match origin {
