@@ -27,8 +27,8 @@ impl Transition<'_> {
         let Some(process) = self.cluster.process(path).filter(|process| process.spec.place.stay) else {
             return refusal("is no single process with place.stay: name one, or one worker of a pool".into());
         };
-        if let Some(run) = self.cluster.run(path).filter(|run| run.stage != Stage::Assigned) {
-            return refusal(format!("still has a run on {}: run `pando stop {path} --wait` first", run.node));
+        if let Some(run) = self.cluster.run(path).filter(|run| run.stage != Stage::Assigned && run.stopping.is_none()) {
+            return refusal(format!("still has a run on {}: run `pando stop {path}` first", run.node));
         }
         let node = match to {
             NewHome::Same if process.home.is_none() => return refusal("has no node yet: name one with --to".into()),
@@ -49,7 +49,7 @@ impl Transition<'_> {
             format!("an operator released {path} to any node")
         };
         self.event(EventKind::ChildRehomed, Some(path), node.as_ref(), text);
-        if self.cluster.run(path).is_some() {
+        if self.cluster.run(path).is_some_and(|run| run.stopping.is_none()) {
             self.stop_run(path, StopReason::Move);
         }
         self.agenda.add(FollowUp::OfferFreeSlots);
