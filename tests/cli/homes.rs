@@ -24,6 +24,7 @@ async fn a_child_survives_a_reboot_of_its_drained_node_and_never_starts_in_a_wro
     pando(&cluster, "node drain n2 --allow-staying").with_code(0);
 
     cluster.node("n2").terminate();
+    cluster.node("n2").wait_for_end();
     cluster.has_problem("node_down", "/t/db").await;
     cluster.node("n2").wait_for_guard();
     let (folder, saved) = (cluster.node("n2").data().join("work/t/db"), cluster.folder().join("saved"));

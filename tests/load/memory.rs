@@ -96,6 +96,7 @@ async fn a_backlog_of_two_gibibytes_costs_no_lease() {
     cluster.node("n4").set_flag("--join");
     for node in ["n3", "n4"] {
         cluster.node(node).terminate();
+        assert!(cluster.node(node).ended(SOON * 3).success());
         cluster.node(node).wait_for_guard();
         cluster.node(node).start();
         let is_up = async || cluster.node_rows().await.iter().all(|row| row.state == NodeState::Up);
