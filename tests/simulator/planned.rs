@@ -1,9 +1,9 @@
 //! The checks of planned work: drains, updates, restarts and moves take the servers in turn, and come to an end.
 
 use pando_protocol::added::DEPLOYING;
-use pando_protocol::ids::Path;
-use pando_supervision::Cluster;
+use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::cluster::{Run, StopReason};
+use pando_supervision::{Cluster, EventKind};
 
 use crate::clients::SERVERS;
 use crate::surroundings::violate;
@@ -48,4 +48,12 @@ fn servers(cluster: &Cluster) -> impl Iterator<Item = &Path> {
 /// Whether a drain has stopped this child. The drain itself may have begun and ended between two published states.
 pub fn is_stopped_for_drain(cluster: &Cluster, path: &str) -> bool {
     cluster.run(&path.parse().expect("a path")).is_some_and(|run| run.stopping == Some(StopReason::Drain))
+}
+
+/// Whether a node was drained in the last second. If the log has stalled, no state may show that, because the end of
+/// the drain is applied together with its beginning.
+pub fn was_just_drained(cluster: &Cluster, node: &NodeName) -> bool {
+    let mut recent =
+        cluster.events.values().rev().take_while(|event| cluster.head.now.saturating_sub(event.at).as_secs() < 1);
+    recent.any(|event| event.kind == EventKind::NodeDrained && event.node.as_ref() == Some(node))
 }

@@ -150,8 +150,10 @@ impl World {
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
             self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
         }
-        self.books.interrupted.retain(|(_, path)| {
-            !planned::is_stopped_for_it(cluster, path) && !planned::is_stopped_for_drain(cluster, path)
+        self.books.interrupted.retain(|(machine, path)| {
+            !planned::was_just_drained(cluster, self.machines[*machine].name())
+                && !planned::is_stopped_for_it(cluster, path)
+                && !planned::is_stopped_for_drain(cluster, path)
         });
         self.availability.check(&self.machines, applied, is_sending, &mut self.books);
         self.order.check(&self.machines, cluster, &mut self.books);

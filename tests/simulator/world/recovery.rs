@@ -77,7 +77,10 @@ impl World {
                 .is_some_and(|control| control.votes() && applied(control).is_some_and(|id| id.index == newest))
         };
         let voters = self.unbroken_machines().filter(is_current).count();
-        if voters < (0..self.setup.voters).filter(|voter| !self.is_broken(*voter)).count() {
+        // A detour does not carry the log, so a voter stays behind if its link to the leader never heals.
+        let lacks_link =
+            |voter: usize| shared().network.cuts.iter().any(|(from, to)| *to == voter && *from < self.setup.voters);
+        if voters < (0..self.setup.voters).filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter)).count() {
             return Some(format!("{voters} voters have caught up"));
         }
         if phase == Phase::Joining {
@@ -99,12 +102,17 @@ impl World {
             && steady.iter().all(|child| child.path != KEPT)
             && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
         let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(machines)).sum();
-        let home = cluster.process(&STAYING.parse().expect("a path")).and_then(|process| process.only_node());
-        let is_home_broken = steady.iter().all(|child| child.path != STAYING)
-            && home.is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home));
+        let is_home_broken = steady.iter().all(|child| child.path != STAYING) && self.has_lost_home(cluster);
         let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost) - usize::from(is_home_broken);
         let paths = BTreeSet::from_iter(steady.iter().map(|child| child.path.as_str()));
         (steady.len() != wanted).then(|| format!("{} of {wanted} children run: {paths:?}", steady.len()))
+    }
+
+    /// Whether the child with `place.stay` rightly waits, because its machine is broken or its folder is gone.
+    fn has_lost_home(&self, cluster: &Cluster) -> bool {
+        let Some(process) = cluster.process(&STAYING.parse().expect("a path")) else { return false };
+        (process.wrong_folder().is_some() && (self.may_lose_kept_child || self.has_disaster))
+            || process.only_node().is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home))
     }
 
     fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
