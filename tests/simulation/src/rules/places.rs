@@ -53,6 +53,9 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if step.before.copy_of(path).is_some_and(|copy| copy.node == run.node) {
         return Ok(()); // The node of its copy is back.
     }
+    if was_tied_to(step, path, &run.node) {
+        return Ok(());
+    }
     if step.after.suspicion(path).is_some() {
         return Ok(()); // A trial has its own order of nodes.
     }
@@ -66,6 +69,11 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
         None if goes_back(step, path, run) => Ok(()),
         best => Err(format!("placement takes the best node: {path} went to {}, best is {best:?}", run.node)),
     }
+}
+
+/// The wait for an upgraded node ends with the placement, so only the earlier state shows it.
+fn was_tied_to(step: Step<'_>, path: &Path, node: &NodeName) -> bool {
+    step.before.process(path).is_some_and(|process| process.only_node() == Some(node))
 }
 
 /// Whether a child that ran on a drained node starts there again.
@@ -172,7 +180,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         return Ok(());
     };
     let is_sent_there = step.after.run(path).is_some_and(|run| run.stopping == Some(StopReason::Rebalance));
-    if is_sent_there || process.spec.on_every_node {
+    if is_sent_there || process.spec.on_every_node || was_tied_to(step, path, chosen) {
         return Ok(()); // The rules had no choice.
     }
     let value = |node: &NodeName| {
