@@ -23,6 +23,8 @@ use crate::{human, output, waiting};
 /// The command returns when the node is empty and the moved children are ready. Each child gets its new place before it
 /// is asked to stop, so it is safe to cancel a drain with `pando node undrain`. Temporary children are never restarted,
 /// so they end once the rest of their group has left the node. A job that is running may finish. Moves do not count against restart budgets.
+///
+/// Children that only this node may run stay there. The command names them, and fails without --allow-staying.
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The node
