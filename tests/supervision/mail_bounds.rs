@@ -31,7 +31,7 @@ fn at(ms: u64) -> Duration {
 /// One that settles a message each so many microseconds, up to 1 s.
 fn settling_each(microseconds: usize) -> Pace {
     let mut pace = Pace::new(Duration::ZERO);
-    (0..=1_000_000).step_by(microseconds).for_each(|us| pace.settle(Duration::from_micros(us as u64)));
+    (0..=1_000_000).step_by(microseconds).for_each(|us| pace.settle(Duration::from_micros(us as u64), Duration::ZERO));
     pace
 }
 
@@ -46,24 +46,24 @@ fn a_worker_is_handed_ahead_what_it_settles_meanwhile() {
 #[test]
 fn a_quick_worker_is_handed_more_as_soon_as_it_has_settled_much() {
     let mut pace = Pace::new(Duration::ZERO);
-    (0..100).for_each(|_| pace.settle(at(3)));
+    (0..100).for_each(|_| pace.settle(at(3), Duration::ZERO));
     assert_eq!(pace.ahead, 100);
-    (0..200).for_each(|_| pace.settle(at(6)));
+    (0..200).for_each(|_| pace.settle(at(6), Duration::ZERO));
     assert_eq!(pace.ahead, 300);
-    pace.settle(at(100));
+    pace.settle(at(100), Duration::ZERO);
     assert_eq!(pace.ahead, 75, "the whole time counts once it is over");
-    (0..100).for_each(|_| pace.settle(at(101)));
+    (0..100).for_each(|_| pace.settle(at(101), Duration::ZERO));
     assert_eq!(pace.ahead, 75, "and then no burst");
 }
 
 #[test]
 fn a_worker_that_becomes_slow_or_held_nothing_for_long_is_handed_nothing_ahead() {
     let mut slow = settling_each(100);
-    slow.settle(at(2_000));
+    slow.settle(at(2_000), Duration::ZERO);
     assert_eq!(slow.ahead, 0);
     let mut rested = settling_each(100);
-    rested.begin(at(1_050));
+    rested.begin(at(1_050), Duration::ZERO);
     assert_eq!(rested.ahead, 250);
-    rested.begin(at(1_100));
+    rested.begin(at(1_100), Duration::ZERO);
     assert_eq!(rested, Pace::new(at(1_100)));
 }

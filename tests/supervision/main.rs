@@ -34,6 +34,7 @@ mod mail_bounds;
 mod mail_cases;
 mod mail_failures;
 mod mail_ids;
+mod mail_window;
 mod mailboxes;
 mod many_children;
 mod nodes;

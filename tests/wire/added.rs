@@ -416,6 +416,7 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     golden.values("TreatWaiting", &[Treatment::Retry, Treatment::Purge].map(treat));
     golden.values("SetStates", &[Change::SetStates { of: path(), states: vec![(text(), "7".into())] }]);
     golden.values("HungAndCapacity", &[(Word::Hung { error: text() }, Command::NoteMailCapacity(300))]);
+    golden.values("NoteCommitTime", &[Command::NoteCommitTime(Duration::from_millis(50))]);
     golden.values("MailEvents", &[EventFacts::StatesSet { count: 300 }, EventFacts::MessagesRetried { count: 300 }]);
     vec![
         line(490, |of: MailboxSpec| of.max_crashes, Some(300)),
@@ -424,6 +425,8 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(493, |of: Letters| of.key, Some(text())),
         line(494, |of: Head| of.mail_capacity, 300),
         line(495, |of: ReadyOptions| of.within, Some(Duration::from_millis(1_500))),
+        line(650, |of: Head| of.commit_time, Duration::from_millis(50)),
+        line(651, |of: mail::Pace| of.commit_time, Duration::from_millis(50)),
     ]
 }
 

@@ -329,6 +329,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::SkipNumbers(_)
         | Command::NoteLease(_)
         | Command::NoteMailCapacity(_)
+        | Command::NoteCommitTime(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)

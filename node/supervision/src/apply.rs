@@ -83,6 +83,10 @@ impl Transition<'_> {
                 self.note_lease(lease);
                 Ok(Done::Ticked)
             }
+            Command::NoteCommitTime(time) => {
+                self.cluster.records().head.commit_time = time;
+                Ok(Done::Ticked)
+            }
             Command::NoteMailCapacity(bytes) => {
                 self.cluster.records().head.mail_capacity = bytes;
                 Ok(Done::Ticked)

@@ -122,6 +122,8 @@ pub enum Command {
     NoteLease(Duration),
     /// Records the bytes of messages for which all voters have memory.
     NoteMailCapacity(u64),
+    /// Records how long a commit takes, so that fast workers get enough messages to stay busy meanwhile.
+    NoteCommitTime(Duration),
 }
 
 /// Numbers above all that a cluster can have used before its data folders were restored from a copy.

@@ -57,6 +57,7 @@ impl Command {
             Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
             Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
+            Self::NoteCommitTime(_) => Some(added::COMMIT_TIMES),
             Self::NoteMailCapacity(_) => Some(added::LARGE_MAILBOXES),
             Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
             Self::SendDue { .. } => Some(added::SCHEDULING),

@@ -76,6 +76,7 @@ fn kind(command: &Command) -> String {
         Command::Observe { observation, .. } => format!("observe/{}", observation_name(observation)),
         Command::RaiseRules(_) => "raise_rules".into(),
         Command::Penalize { .. } => "penalize".into(),
+        Command::NoteCommitTime(_) => "note_commit_time".into(),
         Command::NoteMailCapacity(_) => "note_mail_capacity".into(),
         Command::NoteLease(_) => "note_lease".into(),
         Command::SkipNumbers(_) => "skip_numbers".into(),

@@ -105,6 +105,7 @@ fn head() -> Head {
     Head {
         now: Duration::from_millis(1_234),
         mail_capacity: 0,
+        commit_time: Duration::ZERO,
         revoked_nodes: Default::default(),
         token_creators: Default::default(),
         rules: 1,

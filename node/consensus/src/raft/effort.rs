@@ -57,6 +57,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::Penalize { .. }
         | Command::NoteLease(_)
         | Command::NoteMailCapacity(_)
+        | Command::NoteCommitTime(_)
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub mod campaign;
+mod commit_times;
 pub mod config;
 mod effort;
 pub mod fatal;

@@ -21,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::commit_times::CommitTimes;
 use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
@@ -138,6 +139,7 @@ impl Proposer {
         let mut last_tick = clock.now();
         let knows_nodes = Instant::now() + self.job_hold_time;
         let mut is_turn_of_others = false;
+        let mut commit_times = CommitTimes::new(&self.published.borrow().cluster);
         let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
         loop {
             let is_over = {
@@ -186,13 +188,16 @@ impl Proposer {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
             let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
+            let note = capacity.or_else(|| commit_times.command(&self.published.borrow().cluster));
             if !is_turn_of_others
                 && waiting.len() == others
-                && let Some(command) = capacity
+                && let Some(command) = note
             {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
+            let began = Instant::now();
             self.write(&clock, &id, &mut waiting).await;
+            commit_times.note(began.elapsed());
             is_turn_of_others = others > 0 && waiting.len() == others;
             clock.keep_up_with(self.published.borrow().cluster.head.now);
         }

@@ -219,6 +219,7 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     saved.head.leadership = head.leadership;
     saved.head.cluster_id = head.cluster_id;
     saved.head.mail_capacity = head.mail_capacity;
+    saved.head.commit_time = head.commit_time;
     saved.head.revoked = head.revoked.union_with(take(&mut saved.head.revoked), u64::max);
     Cluster { nodes, events, clients, client_ages, answered, ..saved }
 }

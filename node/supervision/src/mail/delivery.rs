@@ -97,12 +97,13 @@ impl Mail<'_> {
         let (mailbox, message) = (at.clone(), number);
         let held = Delivery { mailbox, message, worker: worker.clone(), incarnation, began, at: now, is_probe };
         session.deliveries.insert(delivery, held);
+        let commit_time = self.cluster.head.commit_time;
         let mailbox = self.mailbox(at);
         mailbox.move_to(number, State::Held(delivery));
         mailbox.worker(worker, |worker| {
             if let Some(run) = &mut worker.run {
                 if run.held.is_empty() {
-                    run.pace.begin(now);
+                    run.pace.begin(now, commit_time);
                 }
                 run.held.insert(delivery, number);
             }

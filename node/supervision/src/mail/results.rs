@@ -41,13 +41,14 @@ impl Mail<'_> {
             return;
         }
         self.end_trial(at, *number);
+        let commit_time = self.cluster.head.commit_time;
         let is_stopping = self.mailbox(at).worker(worker, |worker| {
             if let Some(run) = &mut worker.run {
                 run.held.remove(&delivery);
                 match word {
                     _ if held.is_probe => {}
                     Word::Untouched => run.pace = Pace::slow(now),
-                    _ => run.pace.settle(now),
+                    _ => run.pace.settle(now, commit_time),
                 }
                 run.has_handled |= !is_legacy && !matches!(word, Word::Returned | Word::Untouched);
                 run.alone &= !run.held.is_empty();

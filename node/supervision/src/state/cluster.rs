@@ -149,6 +149,9 @@ pub struct Head {
     /// The bytes of messages for which the voters have memory, as a leader has last recorded them, or else 0.
     #[serde(default, with = "added::MailCapacity")]
     pub mail_capacity: u64,
+    /// How long a commit takes, as a leader has last recorded it, or else zero.
+    #[serde(default, with = "added::CommitTime")]
+    pub commit_time: Duration,
     /// Who has created each token. It lacks the tokens from before version 8.
     #[serde(default, with = "added::TokenCreator")]
     pub token_creators: OrdMap<TokenHash, Arc<str>>,
@@ -178,6 +181,7 @@ impl Default for Head {
             revoked: OrdMap::new(),
             was_restored: false,
             mail_capacity: 0,
+            commit_time: Duration::ZERO,
             token_creators: OrdMap::new(),
             revoked_nodes: OrdMap::new(),
         }

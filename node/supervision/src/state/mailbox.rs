@@ -25,7 +25,7 @@ mod worker_index;
 
 pub use content::{Content, MessageLabel};
 pub use keys::{KeyLine, Keys};
-pub use pace::{MOST_AHEAD, Pace};
+pub use pace::{MOST_AHEAD, Pace, ahead_for};
 pub use suspicion::{Quiet, Setbacks, Suspicion};
 pub use worker_index::WorkerIndex;
 

@@ -208,6 +208,10 @@ fields! {
     494 MailCapacity: Detail since 8, "the capacity of all mailboxes";
     495 WorkerReadyWithin: Demand since 8, "the spec key ready.within without a check";
 
+    // The delivery window: 650 to 669.
+    650 CommitTime: Detail since 8, "the time that a commit takes";
+    651 PaceCommitTime: Detail since 8, "the time of a commit in the pace of a worker";
+
     // Children that stay on a node: 570 to 579.
     570 PlaceStayKey: Demand since 8, "the spec key place.stay";
     571 PlaceNodeKey: Demand since 8, "the spec key place.node";
@@ -303,5 +307,7 @@ pub const MESSAGE_FILTERS: Feature = Feature { since: 8, name: "filtering or ret
 pub const HOMES: Feature = Feature { since: 8, name: "a request about children that stay on a node" };
 /// The specs and the command that let mailboxes hold more than 512 MiB.
 pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of mailboxes above 512MiB" };
+/// The command with which the leader records how long a commit takes.
+pub const COMMIT_TIMES: Feature = Feature { since: 8, name: "recording the time that a commit takes" };
 /// The version from which a spec can tell an explicit `stop_signal = "SIGTERM"` from the default of an image.
 pub const IMAGE_SIGNALS: Feature = Feature { since: 8, name: "replacing the stop signal of an image with SIGTERM" };

@@ -98,6 +98,7 @@ impl Coverage {
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
             | Command::NoteMailCapacity(_)
+            | Command::NoteCommitTime(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. }
             | Command::Identify(_)

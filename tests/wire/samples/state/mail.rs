@@ -108,7 +108,7 @@ fn worker() -> Worker {
         stopping: true,
         alone: true,
         succeeded: true,
-        pace: Pace { since: Duration::from_secs(69), settled: 310, ahead: 25, known: true },
+        pace: Pace { since: Duration::from_secs(69), settled: 310, ahead: 25, known: true, ..Pace::default() },
         held: Default::default(),
         has_handled: false,
     };

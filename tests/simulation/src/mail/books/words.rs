@@ -71,6 +71,7 @@ impl Books {
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
             | Command::NoteMailCapacity(_)
+            | Command::NoteCommitTime(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
         }
