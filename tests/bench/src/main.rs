@@ -7,8 +7,8 @@
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
 //!                                 ├── size and load: fleet, overload, growth, terminal
 //!                                 ├── services: addresses
-//!                                 ├── the log: commands, gaps
-//!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
+//!                                 ├── the log: commands, flushes, gaps
+//!                                 ├── mailboxes: throughput, slow_commits, over_http, poison, leader, memory
 //!                                 ├── actors: python, keys, asking
 //!                                 └── peers: their own daemons and clients, as processes; and the floor
 //! ```
@@ -34,6 +34,7 @@ mod cost;
 mod dashboard;
 mod failover;
 mod fleet;
+mod flushes;
 mod gaps;
 mod growth;
 mod idle;
@@ -51,6 +52,7 @@ mod poison;
 mod python;
 mod restart;
 mod rows;
+mod slow_commits;
 mod table;
 mod terminal;
 mod throughput;
@@ -146,6 +148,7 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
     let time = Duration::from_secs(arguments.seconds);
     match subject {
         Subject::Commands => commands::run().await,
+        Subject::Flushes => flushes::run().await,
         Subject::Restart => restart::run().await,
         Subject::Failover => failover::run().await,
         Subject::Forwarding => addresses::throughput().await,
@@ -158,6 +161,7 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::Dashboard => dashboard::run().await,
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
+        Subject::SlowCommits => slow_commits::run().await,
         Subject::OverHttp => over_http::run().await,
         Subject::Python => python::run().await,
         Subject::Keys => keys::share().await,

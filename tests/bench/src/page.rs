@@ -78,19 +78,19 @@ mod tests {
 
     #[test]
     fn a_row_says_what_was_measured_beside_whom_and_whether_that_is_the_goal() {
-        let mut results = Results::new(vec![Row::Commands64, Row::BusyLosses], 3);
+        let mut results = Results::new(vec![Row::Both, Row::BusyLosses], 3);
         for (ours, theirs) in [(17_312.4, 9_400.0), (16_020.0, 9_300.0), (30_000.0, 9_500.0)] {
-            for (who, value) in [(None, ours), (Some(Peer::Etcd), theirs)] {
+            for (who, value) in [(None, ours), (Some(Peer::Nats), theirs)] {
                 let mut measured = Measured::default();
-                measured.put(Row::Commands64, value);
-                results.add(Subject::Commands, who, &Ok(measured));
+                measured.put(Row::Both, value);
+                results.add(Subject::Throughput, who, &Ok(measured));
             }
         }
         results.add(Subject::Busy, None, &Ok(Measured::fault("run 1 broke off: a | b".into())));
-        let expected = "| `commands64` | durable commands, 64 clients | 17,312/s (16,020 to 30,000) \
-                        | etcd 9,400/s (9,300 to 9,500) | at least 4 × etcd: missed, 1.84 × etcd |\n\
-                        | `busy-losses` | both cores busy for 10 minutes: losses of nodes | no number |  \
-                        | none above 0: missed, run 1 broke off: a \\| b |\n";
+        let expected = "| `busy-losses` | both cores busy for 10 minutes: losses of nodes | no number |  \
+                        | none above 0: missed, run 1 broke off: a \\| b |\n\
+                        | `both` | both at once | 17,312/s (16,020 to 30,000) \
+                        | NATS 9,400/s (9,300 to 9,500) | at least 1.5 × NATS: met, 1.84 × NATS |\n";
         assert_eq!(table(&results), expected);
     }
 }

@@ -23,6 +23,9 @@ use super::rows::{Peer, Row, Subject};
 use super::throughput::MESSAGES;
 use super::{commands, restart};
 
+/// A fast worker of Pando has this many messages out, with the buffer of its node. The peers may have as many.
+const UNACKNOWLEDGED: u32 = PREFETCH + pando_supervision::mail::MOST_AHEAD;
+
 /// One run of a peer, with daemons of its own.
 ///
 /// # Errors
@@ -38,7 +41,7 @@ pub fn run(peer: Peer, subject: Subject) -> Result<Measured, String> {
         (_, Subject::Commands) => writes(peer),
         (_, Subject::Gaps) => gaps(peer),
         (_, Subject::Throughput) => throughput(peer),
-        (_, Subject::Failing) => poison(&Daemons::start(peer)?, Row::Failing, PREFETCH),
+        (_, Subject::Failing) => poison(&Daemons::start(peer)?, Row::Failing, UNACKNOWLEDGED),
         (_, Subject::Aborting) => aborting(peer),
         (_, Subject::Leader) => leader(peer),
         _ => Err("it is not compared".into()),
@@ -75,7 +78,7 @@ fn gaps(peer: Peer) -> Result<Measured, String> {
 
 fn throughput(peer: Peer) -> Result<Measured, String> {
     let daemons = Daemons::start(peer)?;
-    let (messages, prefetch) = (MESSAGES.to_string(), PREFETCH.to_string());
+    let (messages, prefetch) = (MESSAGES.to_string(), UNACKNOWLEDGED.to_string());
     let said = daemons.client(&["throughput", "--messages", &messages, "--prefetch", &prefetch, &daemons.urls[0]])?;
     let mut measured = Measured::default();
     for (row, field) in [(Row::Publish, "publish_per_s"), (Row::Consume, "consume_per_s"), (Row::Both, "both_per_s")] {
@@ -86,6 +89,7 @@ fn throughput(peer: Peer) -> Result<Measured, String> {
 
 fn aborting(peer: Peer) -> Result<Measured, String> {
     let daemons = Daemons::start(peer)?;
+    // A larger prefetch would harm the peer here, because a crash charges all that it has delivered.
     let mut measured = poison(&daemons, Row::Aborting, PREFETCH)?;
     // What it charges is what was delivered: it is right only where one message is delivered at a time.
     let right = poison(&daemons, Row::Aborting, 1)?;

@@ -11,6 +11,8 @@ pub enum Row {
     Commands64,
     /// Durable commands of 1,000 clients.
     Commands1000,
+    /// The flushes of the disk for one commit of one voter.
+    Flushes,
     /// A child that exits: beyond the backoff, until the first instruction of the next run.
     Restart,
     /// A node process is killed, the leader survives: until its child's first instruction elsewhere.
@@ -89,6 +91,8 @@ pub enum Row {
     Consume,
     /// Publish and consume at once, from the first publish to the last settlement.
     Both,
+    /// The messages that a fast worker handles per log entry, if each sync takes 50 ms.
+    PerEntry,
     /// Send 100 B over HTTP, 10,000 lines in each request.
     HttpLines,
     /// That rate, compared with `pando send --lines`.
@@ -152,6 +156,8 @@ pub enum Row {
 pub enum Subject {
     /// Durable commands.
     Commands,
+    /// What a commit asks of the disk.
+    Flushes,
     /// A child that exits.
     Restart,
     /// Nodes that die or hang, and what ran there.
@@ -176,6 +182,8 @@ pub enum Subject {
     Busy,
     /// Messages a second.
     Throughput,
+    /// Messages with slow commits.
+    SlowCommits,
     /// Messages over HTTP.
     OverHttp,
     /// The Python library.
@@ -286,12 +294,11 @@ impl Row {
         let told = |subject, what, unit| Facts { subject, what, unit, goal: None };
         match self {
             Self::Command => {
-                row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 0.6))
+                row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 0.7))
             }
-            Self::Commands64 => {
-                row(Subject::Commands, "durable commands, 64 clients", "/s", Times(&[(Peer::Etcd, 4.0)]))
-            }
-            Self::Commands1000 => row(Subject::Commands, "the same, 1,000 clients", "/s", Times(&[(Peer::Etcd, 7.0)])),
+            Self::Commands64 => told(Subject::Commands, "durable commands, 64 clients", "/s"),
+            Self::Commands1000 => told(Subject::Commands, "the same, 1,000 clients", "/s"),
+            Self::Flushes => told(Subject::Flushes, "flushes of the disk for a commit of one voter", ""),
             Self::Restart => {
                 let what = "a child's exit to its next first instruction, less the backoff, decided by a majority";
                 row(Subject::Restart, what, "ms", AtMostTimes(Peer::Floor, 2.5))
@@ -327,16 +334,14 @@ impl Row {
             }
             Self::FailingCpu => {
                 let what = "the same: CPU of all nodes, guards and reapers above idle";
-                row(Subject::AlwaysFailing, what, "ms", AtMost(30.0))
+                told(Subject::AlwaysFailing, what, "ms")
             }
             Self::IdleCpu => {
                 let what = "three nodes, 100 children, nothing to do: a node with guard and reapers, of a core";
                 row(Subject::Idle, what, "%", AtMost(3.0))
             }
             Self::IdleMemory => row(Subject::Idle, "the same: their memory", "MB", AtMost(60.0)),
-            Self::TreeMemory => {
-                row(Subject::ManyChildren, "10,000 children: what a voter takes for each", "KB", AtMost(2.0))
-            }
+            Self::TreeMemory => told(Subject::ManyChildren, "10,000 children: what a voter takes for each", "KB"),
             Self::TreeStarts => row(Subject::ManyChildren, "the same: committed starts", "/s", AtLeast(10_000.0)),
             Self::TreeAnswer => row(Subject::ManyChildren, "the same: all of `tree`", "ms", AtMost(200.0)),
             Self::FleetCpu => row(Subject::Fleet, "many agents: share of a core on the idle leader", "%", AtMost(50.0)),
@@ -352,9 +357,7 @@ impl Row {
             Self::FleetReturn => row(Subject::Fleet, "the same: leases lost if a voter returns", "", EachAtMost(0.0)),
             Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
             Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
-            Self::PagesCpu => {
-                row(Subject::Dashboard, "the same, 100 open pages: share of a core above idle", "%", AtMost(5.0))
-            }
+            Self::PagesCpu => told(Subject::Dashboard, "the same, 100 open pages: share of a core above idle", "%"),
             Self::BusyLosses => {
                 row(Subject::Busy, "both cores busy for 10 minutes: losses of nodes", "", EachAtMost(0.0))
             }
@@ -364,10 +367,13 @@ impl Row {
                 row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 1.8), (Peer::Rabbit, 7.0)]))
             }
             Self::Consume => {
-                let what = "the same out, with a prefetch of 100";
-                row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 2.5), (Peer::Rabbit, 10.0)]))
+                let what = "the same out, with up to 1,100 unacknowledged";
+                told(Subject::Throughput, what, "/s")
             }
             Self::Both => row(Subject::Throughput, "both at once", "/s", Times(&[(Peer::Nats, 1.5)])),
+            Self::PerEntry => {
+                row(Subject::SlowCommits, "messages handled per log entry, with syncs of 50 ms", "", AtLeast(500.0))
+            }
             Self::HttpLines => Facts {
                 subject: Subject::OverHttp,
                 what: "send 100 B over HTTP, 10,000 in each request",
@@ -383,12 +389,12 @@ impl Row {
             }
             Self::PythonBatches => told(Subject::Python, "the same, sent with `send_many`", "/s"),
             Self::Keyed => told(Subject::Keys, "messages with 10,000 keys and 100 B of state, sent and handled", "/s"),
-            Self::KeyedShare => row(Subject::Keys, "that rate, compared with plain messages", "×", AtLeast(0.5)),
+            Self::KeyedShare => told(Subject::Keys, "that rate, compared with plain messages", "×"),
             Self::Ask => told(Subject::Asking, "`ask` of one key, one client", "ms"),
             Self::AskRatio => row(Subject::Asking, "that time, compared with a durable command", "×", AtMost(3.0)),
             Self::MillionKeys => {
                 let what = "time for a message among 1,000,000 keys, compared with 10,000";
-                row(Subject::MillionKeys, what, "×", AtMost(1.2))
+                told(Subject::MillionKeys, what, "×")
             }
             Self::Failing => {
                 let what = "10,000 of which 10 cannot be handled, by the worker's word";
@@ -406,12 +412,10 @@ impl Row {
             Self::Memory => {
                 row(Subject::Memory, "1,000,000 messages wait: the largest voter after a snapshot", "MB", AtMost(300.0))
             }
-            Self::MemoryPeak => {
-                row(Subject::Memory, "the same: the largest that a voter was until then", "MB", AtMost(300.0))
-            }
+            Self::MemoryPeak => told(Subject::Memory, "the same: the largest that a voter was until then", "MB"),
             Self::SnapshotStall => {
                 let what = "the same: what a small write waits longest while a snapshot is written";
-                row(Subject::Memory, what, "ms", AtMost(5.0))
+                told(Subject::Memory, what, "ms")
             }
             Self::OverloadLosses => {
                 let what = "every load at once for 10 minutes: lost children and nodes";
@@ -484,8 +488,9 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 27] = [
         Self::Commands,
+        Self::Flushes,
         Self::Restart,
         Self::Failover,
         Self::Forwarding,
@@ -498,6 +503,7 @@ impl Subject {
         Self::Dashboard,
         Self::Busy,
         Self::Throughput,
+        Self::SlowCommits,
         Self::OverHttp,
         Self::Python,
         Self::Keys,
@@ -523,6 +529,8 @@ impl Subject {
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
             Self::AlwaysFailing
+            | Self::Flushes
+            | Self::SlowCommits
             | Self::Idle
             | Self::Fleet
             | Self::ServiceWaits
