@@ -19,7 +19,7 @@ pub const ECHO: &str = "echo";
 /// Checks one state. `numbers` has the number of each message that was seen in the mailbox.
 pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
     let (mut parents, mut echoes) = (Vec::new(), Vec::new());
-    for (key, state) in &mailbox.keys.states {
+    for (key, state) in mailbox.keys.states() {
         let names = names_in(state.bytes());
         if !names.iter().filter_map(|name| numbers.get(name)).is_sorted_by(|earlier, later| earlier < later) {
             violate("keys keep their order", format!("the key {key} has handled {names:?}"));
@@ -41,7 +41,7 @@ pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
 pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
     let mut known = BTreeSet::new();
     for mailbox in cluster.mail.values() {
-        known.extend(mailbox.keys.states.values().flat_map(|state| names_in(state.bytes())));
+        known.extend(mailbox.keys.states().flat_map(|(_, state)| names_in(state.bytes())));
         known.extend(mailbox.dead.values().map(|letter| name_in(letter.content.payload.bytes())));
     }
     if let Some(lost) = books.acknowledged.intersection(&books.keyed).find(|name| !known.contains(*name)) {

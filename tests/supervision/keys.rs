@@ -184,7 +184,7 @@ fn redriven_and_delayed_messages_join_the_end_of_their_key() {
         assert_eq!(actors.held(), [id]);
         actors.say(id, done());
     }
-    assert!(actors.mailbox(WORKER).keys.lines.is_empty());
+    assert_eq!(actors.mailbox(WORKER).keys.line_count(), 0);
 }
 
 #[test]
@@ -379,7 +379,7 @@ fn state_is_listed_backed_up_and_never_deleted_by_accident() {
     let mut purged = Actors(actors.0.clone());
     purged.attempt(delete(Leftover::Purge)).unwrap();
     actors.attempt(delete(Leftover::DeadLetter)).unwrap();
-    assert_eq!(actors.mailbox(WORKER).keys.states.len(), 2);
+    assert_eq!(actors.mailbox(WORKER).keys.state_count(), 2);
     actors.delete_states(None).unwrap();
     assert_eq!([&purged, &actors].map(|one| one.0.cluster.mailbox(&path(WORKER)).is_none()), [true; 2]);
 }

@@ -116,7 +116,7 @@ pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Co
 fn may_clear_state(cluster: &Cluster, to: &Path, messages: &[NewMessage], added: u64) -> bool {
     cluster.mailbox(to).is_some_and(|mailbox| {
         mailbox.bytes - mailbox.keys.state_bytes + added <= ALWAYS_ADMITTED_BYTES
-            && messages.iter().all(|message| message.key().is_some_and(|key| mailbox.keys.states.contains_key(key)))
+            && messages.iter().all(|message| message.key().is_some_and(|key| mailbox.keys.state(key).is_some()))
     })
 }
 

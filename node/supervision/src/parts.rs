@@ -393,7 +393,7 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let ended_keys = std::mem::take(&mut rest.ended_keys);
     let replies = std::mem::take(&mut rest.replies);
     let scheduled = std::mem::take(&mut rest.scheduled).messages.into_iter();
-    let states = std::mem::take(&mut rest.keys).states.into_iter();
+    let states = std::mem::take(&mut rest.keys).into_states();
     let [of_message, of_letter, of_id, of_reply, of_state] = [(); 5].map(|()| path.clone());
     let [of_worker, of_accusation, of_risky, of_due] = [(); 4].map(|()| path.clone());
     std::iter::once(Part::Mailbox(path, Box::new(rest)))

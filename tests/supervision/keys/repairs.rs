@@ -14,7 +14,7 @@ fn no_state_is_set_if_one_key_runs_or_does_not_fit() {
     assert!(set(&mut actors, &["a", "b"], "7").unwrap_err().to_string().contains("nothing was set"));
     assert!(matches!(set(&mut actors, &["a", "c"], &"x".repeat(MAX_STATE)), Err(Rejection::MailboxFull { .. })));
     assert!(set(&mut actors, &["a"], &"x".repeat(MAX_STATE + 1)).is_err());
-    assert!(actors.mailbox(WORKER).keys.states.is_empty());
+    assert_eq!(actors.mailbox(WORKER).keys.state_count(), 0);
     actors.say("b1", store("1"));
     set(&mut actors, &["a", "b"], "7").unwrap();
     actors.send(&["b2"]);
@@ -31,4 +31,26 @@ fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_such_key(
     assert_eq!(admitted, [false, true, true, false, true]);
     actors.say("a2", done_with(StateChange::Delete, &[]));
     actors.send(&["c1"]);
+}
+
+#[test]
+fn deleting_all_states_keeps_the_queues_between_them() {
+    let mut actors = Actors::new("mailbox = {}");
+    actors.0.change(Change::Pause(path(WORKER)));
+    let count = pando_supervision::mail::SWEPT_AT_ONCE + 10;
+    let states: Vec<_> = (0..count).map(|number| (format!("k{number}"), "7".into())).collect();
+    for states in states.chunks(100) {
+        actors.0.change(Change::SetStates { of: path(WORKER), states: states.to_vec() });
+    }
+    let messages = ["a", "k1", "k1", "k1x", "z"].map(|key| NewMessage::of(vec![]).with_key(key));
+    actors.attempt(Change::send(path(WORKER), messages.into(), None)).unwrap();
+    // The second round finds a state before the key at which the first has ended.
+    for _ in 0..2 {
+        actors.attempt(Change::SetStates { of: path(WORKER), states: vec![("b".into(), "7".into())] }).unwrap();
+        actors.delete_states(None).unwrap();
+        actors.advance(SECOND);
+        let keys = &actors.mailbox(WORKER).keys;
+        assert_eq!(keys.after("").map(|key| &**key).collect::<Vec<_>>(), ["a", "k1", "k1x", "z"]);
+        assert_eq!((keys.state_count(), keys.behind), (0, 1));
+    }
 }

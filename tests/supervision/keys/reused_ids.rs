@@ -47,7 +47,7 @@ fn a_result_with_such_a_follow_up_has_no_effect() {
         actors.say("a1", sending(to, &follow_ups));
         let mailbox = actors.mailbox(WORKER);
         assert_eq!(
-            (mailbox.dead.len() == 1, mailbox.keys.states.is_empty()),
+            (mailbox.dead.len() == 1, mailbox.keys.state_count() == 0),
             (is_rejected, is_rejected),
             "{follow_ups:?}"
         );

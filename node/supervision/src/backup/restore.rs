@@ -99,7 +99,7 @@ pub(crate) fn drop_abandoned_restore(cluster: &mut Cluster) {
 fn ensure_empty(cluster: &Cluster) -> Result<(), Rejection> {
     let (content, remedy) = match (cluster.members.get_min(), cluster.mail.get_min()) {
         (Some((root, _)), _) => (format!("the tree {root}"), "delete all trees"),
-        (None, Some((path, mailbox))) if !mailbox.keys.states.is_empty() => {
+        (None, Some((path, mailbox))) if mailbox.keys.state_count() > 0 => {
             (format!("the state of keys of {path}"), "delete it with `pando state delete --all`")
         }
         (None, Some((mailbox, _))) => (format!("the dead letters of {mailbox}"), "purge them"),

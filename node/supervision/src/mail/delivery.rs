@@ -36,7 +36,7 @@ impl Mail<'_> {
             }
             let Choice { first, more, worker, company } = choice;
             let has_key = |number: &u64| mailbox.messages[*number].content.key().is_some();
-            let has_keys = !mailbox.keys.lines.is_empty() && more.iter().chain([&first]).any(has_key);
+            let has_keys = mailbox.keys.line_count() > 0 && more.iter().chain([&first]).any(has_key);
             if has_keys && too_old_node(self.cluster, &mailbox.workers[&worker]).is_some() {
                 return false;
             }

@@ -21,8 +21,7 @@ impl Mailbox {
     /// Puts a new or redriven message behind the others of its key.
     pub(super) fn join_key(&mut self, number: u64, message: &mut Message) {
         let Some(key) = message.content.key() else { return };
-        message.state = self.keys.place_at_end(key).unwrap_or(message.state);
-        self.keys.note_message(key, number, message.state);
+        message.state = self.keys.join(key, number, message.state);
     }
 
     /// Updates the order of a key's messages after one has left the mailbox. If that was the key's first message, the
@@ -30,22 +29,12 @@ impl Mailbox {
     pub(super) fn leave_key(&mut self, message: &Message) {
         let Some(key) = message.content.key() else { return };
         let State::Behind(place) = message.state else { return self.release_key(key) };
-        if let Some(line) = self.keys.lines.get_mut(key) {
-            line.behind.remove(&place);
-            self.keys.behind -= 1;
-        }
+        self.keys.remove_behind(key, place);
     }
 
     /// Moves the next message of a key into a queue, after the key's first message has left.
     pub(super) fn release_key(&mut self, key: &Arc<str>) {
-        let Some(line) = self.keys.lines.get_mut(key) else { return };
-        let Some((place, next)) = line.behind.get_min().copied() else {
-            self.keys.lines.remove(key);
-            return;
-        };
-        line.behind.remove(&place);
-        line.first = next;
-        self.keys.behind -= 1;
+        let Some(next) = self.keys.advance(key) else { return };
         // The next message has had no attempt since it was sent or redriven. So it needs no retry delay, and is not
         // suspected of node losses.
         self.move_to(next, self.messages[next].place(None, u32::MAX));
@@ -59,21 +48,22 @@ impl Mailbox {
 
     /// The bytes by which the mailbox grows if these keys get these states.
     pub fn growth_by(&self, states: &[(String, Payload)]) -> u64 {
-        let old = states.iter().filter_map(|(key, _)| Some(state_weight(key, self.keys.states.get(key.as_str())?)));
+        let old = states.iter().filter_map(|(key, _)| Some(state_weight(key, self.keys.state(key.as_str())?)));
         let new = states.iter().map(|(key, state)| state_weight(key, state));
         new.sum::<u64>().saturating_sub(old.sum())
     }
 
     /// Deletes the states of up to `most` keys, and returns how many were deleted.
     pub(super) fn delete_some_states(&mut self, most: usize) -> usize {
-        let keys: Vec<_> = self.keys.states.keys().take(most).cloned().collect();
-        keys.iter().for_each(|key| self.set_state(key, None));
-        keys.len()
+        self.bytes -= self.keys.state_bytes;
+        let count = self.keys.delete_states(most);
+        self.bytes += self.keys.state_bytes;
+        count
     }
 
     /// Whether a worker holds a message of this key.
     pub(super) fn is_running(&self, key: &str) -> bool {
-        let first = self.keys.lines.get(key).and_then(|line| self.messages.get(line.first));
+        let first = self.keys.line(key).and_then(|line| self.messages.get(line.first));
         first.is_some_and(|message| matches!(message.state, State::Held(_)))
     }
 
@@ -132,7 +122,7 @@ impl Mail<'_> {
             if let Some(key) = mailbox.running_key() {
                 return Err(still_runs(from, key, "deleted"));
             }
-            let count = mailbox.keys.states.len() as u64;
+            let count = mailbox.keys.state_count() as u64;
             self.mailbox(from).sweep_states();
             self.sweep(from);
             self.mail_changed(from);
@@ -142,9 +132,9 @@ impl Mail<'_> {
             let what = format!("{} keys in one request", keys.len());
             return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
         }
-        let stored = |key: &String| match mailbox.keys.states.get_key_value(key.as_str()) {
+        let stored = |key: &String| match mailbox.keys.state(key) {
             _ if mailbox.is_running(key) => Err(still_runs(from, key, "deleted")),
-            Some((key, _)) => Ok(key.clone()),
+            Some(_) => Ok(Arc::<str>::from(key.as_str())),
             None => {
                 let key = &key[..key.floor_char_boundary(MAX_KEY)];
                 let why =
@@ -170,7 +160,7 @@ impl Mailbox {
     /// `Chore::DeleteStates`, which older voters cannot decode. A cluster with such voters has no states, so it never
     /// stores that value.
     pub(super) fn sweep_states(&mut self) {
-        if !self.keys.states.is_empty() {
+        if self.keys.state_count() > 0 {
             self.begin_sweep(Chore::DeleteStates);
         }
     }

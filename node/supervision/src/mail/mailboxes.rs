@@ -51,7 +51,7 @@ impl Mail<'_> {
                 if let count @ 1.. = mailbox.scheduled.count() {
                     messages += &format!(", {}", quantity(self.cluster, count, "scheduled message[|s]"));
                 }
-                if let count @ 1.. = mailbox.keys.states.len() {
+                if let count @ 1.. = mailbox.keys.state_count() {
                     messages += &format!(", the state of {}", quantity(self.cluster, count, "key[|s]"));
                 }
                 let dead = quantity(self.cluster, mailbox.dead.len(), "dead letter[|s]");

@@ -103,7 +103,7 @@ fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
     if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
-        return Some(format!("the state of its keys is being deleted: {} are left", mailbox.keys.states.len()));
+        return Some(format!("the state of its keys is being deleted: {} are left", mailbox.keys.state_count()));
     }
     if left > 0 {
         let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64 + mailbox.scheduled.count());
@@ -123,7 +123,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         ));
     }
     let mut old_nodes = mailbox.workers.values().filter_map(|worker| too_old_node(cluster, worker));
-    if !mailbox.keys.lines.is_empty()
+    if mailbox.keys.line_count() > 0
         && let Some(node) = old_nodes.next()
     {
         return Some(format!(
@@ -447,7 +447,7 @@ impl Payer {
 
 /// Describes the failing message that holds up this message's key.
 fn error_ahead(mailbox: &Mailbox, message: &Message) -> Option<String> {
-    let number = mailbox.keys.lines.get(message.content.key()?)?.first;
+    let number = mailbox.keys.line(message.content.key()?)?.first;
     let first = mailbox.messages.get(number)?;
     let error = first.failure_record.as_ref()?.last_failure()?.error_line();
     Some(format!("the message {} of its key comes first, and has failed: {error}", first.content.shown_id(number)))

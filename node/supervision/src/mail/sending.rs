@@ -240,11 +240,11 @@ fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
 /// its handler can clear that state. Such messages can become dead letters, so the exception ends at twice the limits.
 fn may_clear_state(mailbox: &Mailbox, messages: &[Accepted], known: &[Known], weight: u64) -> bool {
     let has_waiting =
-        |key: &str| mailbox.keys.lines.get(key).is_some_and(|line| !line.behind.is_empty() || !mailbox.is_running(key));
+        |key: &str| mailbox.keys.line(key).is_some_and(|line| line.count_behind() > 0 || !mailbox.is_running(key));
     let mut keys = BTreeSet::new();
     let mut new = (0..).zip(messages).filter(|(index, _)| known.binary_search_by_key(index, |one| one.index).is_err());
     let all_have_state = new.all(|(_, Accepted { key, .. })| {
-        key.as_ref().is_some_and(|key| mailbox.keys.states.contains_key(key) && !has_waiting(key) && keys.insert(key))
+        key.as_ref().is_some_and(|key| mailbox.keys.state(key).is_some() && !has_waiting(key) && keys.insert(key))
     });
     all_have_state
         && (mailbox.dead.len() as u64) < 2 * u64::from(mailbox.spec.max_messages)

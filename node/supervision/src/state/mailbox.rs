@@ -566,7 +566,7 @@ impl Mailbox {
 
     /// Whether the mailbox has no messages, dead letters or states of keys left.
     pub fn is_empty(&self) -> bool {
-        self.count() == 0 && self.keys.states.is_empty()
+        self.count() == 0 && self.keys.state_count() == 0
     }
 }
 

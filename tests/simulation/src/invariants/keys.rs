@@ -1,6 +1,7 @@
 //! What must always hold of keys and their state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use pando_protocol::keyed::state_weight;
 use pando_supervision::cluster::Cluster;
@@ -23,17 +24,25 @@ fn check(mailbox: &Mailbox) -> Result<(), Broken> {
         let Some(key) = key else { continue };
         let line = lines.entry(key).or_default();
         if let State::Behind(place) = state {
-            line.behind.insert(place, number);
+            Arc::make_mut(line.behind.get_or_insert_default()).insert(place, number);
             behind += 1;
         } else if std::mem::replace(&mut line.first, number) != 0 {
             return Err(format!("{number} is the second first message of {key}"));
         }
     }
     let keys = &mailbox.keys;
-    if lines.values().any(|line| line.first == 0) || !lines.iter().map(|(key, line)| (*key, line)).eq(&keys.lines) {
-        return Err(format!("the messages make {lines:?}, and the lines are {:?}", keys.lines));
+    let known: BTreeMap<_, _> = keys.after("").filter_map(|key| Some((key, keys.line(key)?.clone()))).collect();
+    if lines.values().any(|line| line.first == 0) || lines != known {
+        return Err(format!("the messages make {lines:?}, and the lines are {known:?}"));
     }
-    let bytes = keys.states.iter().map(|(key, state)| state_weight(key, state)).sum();
+    if let Some(key) = keys.after("").find(|key| keys.line(key).is_none() && keys.state(key).is_none()) {
+        return Err(format!("the key {key} is kept without messages or state"));
+    }
+    let counts = (lines.len(), keys.states().count());
+    if counts != (keys.line_count(), keys.state_count()) {
+        return Err(format!("{counts:?} lines and states are miscounted in {keys:?}"));
+    }
+    let bytes = keys.states().map(|(key, state)| state_weight(key, state)).sum();
     if (behind, held, bytes) != (keys.behind, keys.held, keys.state_bytes) {
         return Err(format!(
             "{behind} behind, {held} held and {bytes} bytes are counted as {:?}",

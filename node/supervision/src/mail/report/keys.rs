@@ -1,7 +1,5 @@
 //! Read-only reports about keys and their state.
 
-use std::ops::Bound::{Excluded, Unbounded};
-
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::{KeyRow, KeySummary};
 use pando_protocol::mail::Shown;
@@ -21,12 +19,9 @@ pub fn keys(
     whole: bool,
 ) -> Result<(Vec<KeyRow>, KeySummary), Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    let (rest, limit) = ((Excluded(after), Unbounded), LETTERS_SHOWN.min(limit as usize));
-    let with_state = mailbox.keys.states.range::<_, str>(rest).map(|(key, _)| key).take(limit);
-    let with_messages = mailbox.keys.lines.range::<_, str>(rest).map(|(key, _)| key).take(limit);
-    let keys: std::collections::BTreeSet<_> = with_state.chain(with_messages).collect();
+    let keys = mailbox.keys.after(after).take(LETTERS_SHOWN.min(limit as usize));
     let mut bytes = 0;
-    let rows = keys.into_iter().take(limit).map(|key| row(mailbox, key, whole)).take_while(|row| {
+    let rows = keys.map(|key| row(mailbox, key, whole)).take_while(|row| {
         let has_room = bytes < LETTERS_BYTES;
         bytes += row.key.len() + row.state.len() + row.state_base64.as_ref().map_or(0, String::len) + ROW_OVERHEAD;
         has_room
@@ -37,14 +32,14 @@ pub fn keys(
 /// One key with its whole state. The list is empty if the key has neither state nor messages.
 pub fn key(cluster: &Cluster, of: &Path, key: &str) -> Result<(Vec<KeyRow>, KeySummary), Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    let is_known = mailbox.keys.states.contains_key(key) || mailbox.keys.lines.contains_key(key);
+    let is_known = mailbox.keys.state(key).is_some() || mailbox.keys.line(key).is_some();
     Ok((is_known.then(|| row(mailbox, key, true)).into_iter().collect(), mailbox.key_summary()))
 }
 
 fn row(mailbox: &Mailbox, key: &str, whole: bool) -> KeyRow {
     let mut row = KeyRow::default();
     row.key = key.to_owned();
-    if let Some(state) = mailbox.keys.states.get(key) {
+    if let Some(state) = mailbox.keys.state(key) {
         row.bytes = Some(state.len() as u64);
         match whole.then(|| state.shown()) {
             Some(Shown::Text(text)) => row.state = text,
@@ -52,9 +47,9 @@ fn row(mailbox: &Mailbox, key: &str, whole: bool) -> KeyRow {
             None => row.state = String::from_utf8_lossy(&state.bytes()[..state.len().min(PREVIEW_BYTES)]).into(),
         }
     }
-    if let Some(line) = mailbox.keys.lines.get(key) {
+    if let Some(line) = mailbox.keys.line(key) {
         row.held_by = mailbox.dead.get(&line.first).map(|letter| letter.content.shown_id(line.first));
-        row.messages = line.behind.len() as u64 + u64::from(row.held_by.is_none());
+        row.messages = line.count_behind() as u64 + u64::from(row.held_by.is_none());
     }
     row
 }
