@@ -258,7 +258,7 @@ async fn log_file(golden: &mut Golden) {
         payload: EntryPayload::Normal(Sealed::new(&batch()).unwrap()),
     };
     let folder = tempfile::tempdir().unwrap();
-    let options = LogOptions { flush_window: Duration::ZERO, ..LogOptions::default() };
+    let options = LogOptions::default();
     let mut log = LogStore::open(folder.path(), &options).unwrap();
     RaftLogStorage::<Types>::save_vote(&mut log, &vote(true).into()).await.unwrap();
     RaftLogStorageExt::<Types>::blocking_append(&mut log, (0..4).map(entry)).await.unwrap();

@@ -78,6 +78,7 @@ impl ControlPlane {
             parts.spawn(raising::warn_if_above(control.clone(), version));
         }
         parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.offered_rules()));
+        parts.spawn(raising::fill_log_once_raised(control.clone(), log.clone()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
         parts.spawn(leader::watch(control.clone(), troubles.clone()));
         parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, TRANSFER_LIMIT));

@@ -25,6 +25,24 @@ fn log_files(log: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// The length of a log file without the zeros at its end.
+fn used(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_is_filled_ahead_only_if_the_rules_are_not_held() {
+    for (rules, is_filled) in [(7, false), (8, true)] {
+        let flags = vec![format!("--hold-rules={rules}")];
+        let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::default() }).await;
+        wait_until("the rules", SOON, async || cluster.status().await.rules, |now| *now == Some(rules)).await;
+        cluster.bring_up(TREE).await;
+        let newest = log_files(&cluster.node("n1").data().join("log")).pop().expect("a file of the log");
+        let bytes = fs::read(newest).expect("its bytes");
+        assert_eq!(bytes.len() - used(&bytes) > 4_096, is_filled, "rules of version {rules}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_are_killed_at_once_and_the_tree_comes_back_with_its_history() {
     let mut cluster = Cluster::start().await;
@@ -78,7 +96,7 @@ async fn a_torn_end_of_a_log_is_cut_and_the_node_catches_up() {
     cluster.node(&follower).wait_for_guard();
     let log = cluster.node(&follower).data().join("log");
     let newest = log_files(&log).pop().expect("a file of the log");
-    let bytes = fs::metadata(&newest).expect("its size").len();
+    let bytes = used(&fs::read(&newest).expect("its bytes")) as u64;
     let file = fs::OpenOptions::new().write(true).open(&newest).expect("the file");
     file.set_len(bytes - 3).expect("a torn end");
     cluster.node(&follower).start();
@@ -133,7 +151,7 @@ async fn damage_elsewhere_in_a_log_stops_the_node_and_names_the_place() {
     let log = cluster.node("n2").data().join("log");
     let oldest = log_files(&log).into_iter().next().expect("a file of the log");
     let mut bytes = fs::read(&oldest).expect("its bytes");
-    let middle = bytes.len() / 2;
+    let middle = used(&bytes) / 2;
     bytes[middle] ^= 0x40;
     fs::write(&oldest, &bytes).expect("damage");
     cluster.node("n2").start();

@@ -55,7 +55,7 @@ async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_
     let mut urgent: Vec<String> = threads.filter(|(_, nice)| *nice <= usual).map(|(name, _)| name).collect();
     urgent.sort();
     // The first and the last one write votes and log entries to disk. The lines of the log must not pile up either.
-    assert_eq!(urgent, ["chunked_wal_flu", "pando-lease", "pando-node", "pando-stderr", "pando-storage"]);
+    assert_eq!(urgent, ["pando-lease", "pando-node", "pando-stderr", "pando-storage"]);
     let child = cluster.row("/t/a").await.pid.unwrap();
     assert_eq!(name_and_nice(&format!("/proc/{child}")), Some(("sleep".into(), usual)));
 

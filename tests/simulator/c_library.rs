@@ -99,7 +99,7 @@ extern "C" fn fdatasync(descriptor: c_int) -> c_int {
     fsync(descriptor)
 }
 
-/// Whether the machine whose code runs has a full disk. The thread that flushes its Raft log reads this too.
+/// Whether the machine whose code runs has a full disk.
 static IS_DISK_FULL: AtomicBool = AtomicBool::new(false);
 
 /// Lets the writes of the Raft log, of snapshots and of the record of sessions fail from now on, or no longer.
@@ -136,13 +136,17 @@ unsafe extern "C" fn write(descriptor: c_int, bytes: *const c_void, length: usiz
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn writev(descriptor: c_int, parts: *const libc::iovec, count: c_int) -> isize {
-    let fails = count > 0 && lacks_room(descriptor, &[".wal"]);
-    // SAFETY: The caller's promises are those of the system call.
+unsafe extern "C" fn pwrite64(descriptor: c_int, bytes: *const c_void, length: usize, offset: i64) -> isize {
+    let fails = lacks_room(descriptor, &[".wal"]);
+    let length = if fails { length / 2 } else { length };
+    crate::durable::note_write(descriptor, offset as usize..offset as usize + length);
+    // SAFETY: The caller's promises are those of the system call, and each thread has an `errno`.
     unsafe {
+        let written = syscall(libc::SYS_pwrite64, descriptor.into(), bytes as c_long, length as c_long, offset, 0, 0);
         if fails {
-            return tear(descriptor, (*parts).iov_base, (*parts).iov_len);
+            libc::__errno_location().write(libc::ENOSPC);
+            return -1;
         }
-        syscall(libc::SYS_writev, descriptor.into(), parts as c_long, count.into(), 0, 0, 0) as isize
+        written as isize
     }
 }

@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::fd::RawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::SystemTime;
 
-/// Larger files only grow at their end, so a sync copies only what is new.
+/// Of a larger file, a sync copies only the new end and the places that [`note_write`] has reported.
 const COPIED_WHOLE: usize = 4 << 10;
 
 /// Identifies a file or folder. The time of its creation tells it from a later one with the same inode.
@@ -22,16 +23,24 @@ type FileId = (u64, Option<SystemTime>);
 
 struct Synced {
     contents: BTreeMap<FileId, Vec<u8>>,
+    /// The places in each file that were written since its last sync.
+    written: BTreeMap<FileId, Vec<Range<usize>>>,
     names: BTreeMap<FileId, BTreeMap<OsString, (FileId, fs::FileType)>>,
 }
 
-/// The thread that flushes the Raft log syncs too.
-static SYNCED: Mutex<Synced> = Mutex::new(Synced { contents: BTreeMap::new(), names: BTreeMap::new() });
+static SYNCED: Mutex<Synced> =
+    Mutex::new(Synced { contents: BTreeMap::new(), written: BTreeMap::new(), names: BTreeMap::new() });
 
 /// Notes that this descriptor is synced.
 pub fn note_sync(descriptor: RawFd) {
     let path = PathBuf::from(format!("/proc/self/fd/{descriptor}"));
     SYNCED.lock().expect("a lock").note(&path).expect("a synced file can be read");
+}
+
+/// Notes a write that may replace synced bytes.
+pub fn note_write(descriptor: RawFd, place: Range<usize>) {
+    let metadata = fs::metadata(format!("/proc/self/fd/{descriptor}")).expect("a written file exists");
+    SYNCED.lock().expect("a lock").written.entry(id_of(&metadata)).or_default().push(place);
 }
 
 impl Synced {
@@ -43,6 +52,12 @@ impl Synced {
         let content = self.contents.entry(id_of(&metadata)).or_default();
         content.truncate(if content.len() <= COPIED_WHOLE { 0 } else { metadata.len() as usize });
         let mut file = File::open(path)?;
+        for place in self.written.remove(&id_of(&metadata)).unwrap_or_default() {
+            let end = place.end.min(content.len());
+            if let Some(replaced) = content.get_mut(place.start..end) {
+                file.read_exact_at(replaced, place.start as u64)?;
+            }
+        }
         file.seek(SeekFrom::Start(content.len() as u64))?;
         file.read_to_end(content).map(drop)
     }

@@ -9,7 +9,7 @@
 //! | `pando-work` | +2 | clients, sessions, workers and the output of children |
 //! | `pando-forward` | +2 | the connections of services; it starts with the first service |
 //! | `pando-read` | +3 | large reports and metrics |
-//! | `pando-storage` | as started | all calls of the Raft log's library |
+//! | `pando-storage` | as started | all reads, writes and syncs of the Raft log |
 //! | `pando-disk` | +2 | other file operations: see [`DiskThreads`] |
 //! | `pando-logs` | +2 | writes the output of children |
 //! | `pando-stderr` | as started | writes the node's own log |

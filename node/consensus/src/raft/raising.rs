@@ -23,10 +23,13 @@ use super::introductions::introduce;
 use super::types::{RaftId, Voter};
 use super::wire::Introduction;
 use crate::control::Control;
+use crate::storage::log::LogStore;
 
 /// How often the leader asks the Raft members again which version of the state machine's rules they know, while an
 /// upgrade is incomplete. Asking faster would not help, because an upgrade takes minutes anyway.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+/// The version of the rules from which the files of the log are filled with zeros ahead.
+const FILLED_LOGS_SINCE: u32 = 8;
 
 /// Switches the cluster to a newer version of the state machine's rules as soon as all voters know that version.
 /// `known` is the newest version that this node knows. This never returns.
@@ -49,6 +52,16 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
+}
+
+/// Lets the log fill its files ahead, once no build that cannot repair such files may run here again. This never returns.
+pub async fn fill_log_once_raised(control: Control, log: LogStore) {
+    let mut published = control.published.clone();
+    if published.wait_for(|now| now.cluster.head.rules >= FILLED_LOGS_SINCE).await.is_ok() {
+        log.fill_ahead();
+    }
+    drop(log);
+    std::future::pending::<()>().await;
 }
 
 /// Warns if the cluster uses a newer version of the state machine's rules than `held`, the value of `--hold-rules`.

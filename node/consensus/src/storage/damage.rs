@@ -1,15 +1,16 @@
-//! Locates the damage in a log folder, so that the error can name the file and the byte.
-#![expect(clippy::disallowed_methods, reason = "while the log is opened")]
+//! Reads the records of a log file, and tells a torn write from damage. [`super::log`] states the rule.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, Read};
+use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use raft_log::RaftLogRecord;
 use raft_log::codeq::Decode;
 
 use super::error::StorageError;
-use super::wal::Records;
+use super::wal::{CHECKPOINT_TYPE, Record};
+
+/// A disk writes each piece of this size either completely or not at all.
+pub(super) const SECTOR: usize = 512;
 
 /// An incomplete end of a log file, which was cut off when the log was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,117 +23,76 @@ pub struct Cut {
     pub bytes: u64,
 }
 
-/// The files of the log in `folder`, the oldest first, each with its size in bytes.
-pub(super) fn sizes(folder: &Path) -> Result<Vec<(PathBuf, u64)>, StorageError> {
-    let size = |path: PathBuf| {
-        let size = fs::metadata(&path).map_err(StorageError::io("look at", &path))?.len();
-        Ok((path, size))
-    };
-    log_files(folder)?.into_iter().map(size).collect()
+/// How the records of a file end.
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    /// The offset after the last intact record.
+    pub offset: usize,
+    /// Whether the file has a second checkpoint. From there on, each write begins with one.
+    pub marks_writes: bool,
+    /// Whether the rest of the file is left from an unfinished write, and must be cut off.
+    pub is_torn: bool,
 }
 
-/// Compares the log files with their sizes from `before` the log was opened, and returns the incomplete ends that
-/// opening has cut off. A missing file counts as cut to length 0, because the `raft-log` library removes a last file
-/// that ends inside its first record.
-pub(super) fn cut_off(before: Vec<(PathBuf, u64)>) -> Result<Vec<Cut>, StorageError> {
-    let mut cuts = vec![];
-    for (path, before) in before {
-        let offset = match fs::metadata(&path) {
-            Ok(found) => found.len(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            Err(error) => return Err(StorageError::io("look at", &path)(error)),
-        };
-        if offset < before {
-            cuts.push(Cut { path, offset, bytes: before - offset });
+/// Whether a crash has left this file without a whole first record.
+pub(super) fn lacks_first_record(bytes: &[u8]) -> bool {
+    Record::decode(bytes).is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof || is_blank(bytes))
+}
+
+/// Passes each intact record of a file to `take`, with its place. Only the last file may have anything after them.
+pub(super) fn scan(
+    path: &Path,
+    bytes: &[u8],
+    is_last: bool,
+    mut take: impl FnMut(&Record, Range<usize>) -> Result<(), StorageError>,
+) -> Result<Ending, StorageError> {
+    let mut ending = Ending::default();
+    let mut rest = bytes;
+    let mut number = 0;
+    while !rest.is_empty() {
+        let decoded = Record::decode(&mut rest);
+        let place = ending.offset..bytes.len() - rest.len();
+        match decoded {
+            Ok(record) => {
+                ending.marks_writes |= number > 0 && matches!(record, Record::Checkpoint(_));
+                ending.offset = place.end;
+                take(&record, place)?;
+                number += 1;
+            }
+            Err(_) if is_last && is_blank(&bytes[place.start..]) => {
+                return Ok(Ending { is_torn: !ending.marks_writes, ..ending });
+            }
+            Err(error) => {
+                let is_torn = error.kind() == io::ErrorKind::UnexpectedEof
+                    || (ending.marks_writes && lacks_sector(bytes, &place) && !has_checkpoint(&bytes[place.start..]));
+                if is_last && is_torn {
+                    return Ok(Ending { is_torn, ..ending });
+                }
+                return Err(StorageError::Damaged {
+                    path: path.to_owned(),
+                    offset: place.start as u64,
+                    place: format!("record {number}"),
+                    what: error.to_string(),
+                });
+            }
         }
     }
-    Ok(cuts)
+    Ok(ending)
 }
 
-/// Explains why the log in `folder` could not be opened, and names the damaged place if there is one.
-pub(super) fn why_refused(folder: &Path, error: io::Error) -> StorageError {
-    if error.kind() == io::ErrorKind::WouldBlock {
-        return StorageError::InUse(folder.to_owned());
-    }
-    match first_damage(folder) {
-        Ok(Some(damage)) => damage,
-        Ok(None) if is_from_the_system(&error) => {
-            StorageError::Io { doing: "open the log in", path: folder.to_owned(), source: error }
-        }
-        Ok(None) => StorageError::Contradiction { path: folder.to_owned(), what: error.to_string() },
-        Err(cannot_read) => cannot_read,
-    }
+/// Whether a sector of this record still has the zeros with which the file was filled.
+fn lacks_sector(bytes: &[u8], record: &Range<usize>) -> bool {
+    // The type of every record begins with three zeros, so they prove nothing.
+    let start = record.start + 3;
+    (start / SECTOR..record.end.div_ceil(SECTOR))
+        .any(|sector| is_blank(&bytes[start.max(sector * SECTOR)..bytes.len().min((sector + 1) * SECTOR)]))
 }
 
-// Whether an error comes from the operating system. The kind is checked as well as the OS error code, because the
-// `raft-log` library loses the code when it wraps an error in its own text.
-pub(super) fn is_from_the_system(error: &io::Error) -> bool {
-    use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
-    error.raw_os_error().is_some()
-        || matches!(error.kind(), NotFound | PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
+/// Whether a write begins in these bytes. That proves that all before it was synced.
+fn has_checkpoint(bytes: &[u8]) -> bool {
+    (0..bytes.len()).any(|at| bytes[at..].starts_with(&CHECKPOINT_TYPE) && Record::decode(&bytes[at..]).is_ok())
 }
 
-/// The first damage in the log files of `folder`, or `None` if every record is intact. An incomplete record at the end
-/// of the last file does not count as damage.
-fn first_damage(folder: &Path) -> Result<Option<StorageError>, StorageError> {
-    let files = log_files(folder)?;
-    for (position, path) in files.iter().enumerate() {
-        let is_last = position + 1 == files.len();
-        if let Some(damage) = damage_in(path, is_last)? {
-            return Ok(Some(damage));
-        }
-    }
-    Ok(None)
-}
-
-/// The log files of `folder`, oldest first. Their names are padded numbers, so they sort by age.
-pub(super) fn log_files(folder: &Path) -> Result<Vec<PathBuf>, StorageError> {
-    let mut files = vec![];
-    for entry in fs::read_dir(folder).map_err(StorageError::io("list", folder))? {
-        let path = entry.map_err(StorageError::io("list", folder))?.path();
-        if path.extension().is_some_and(|extension| extension == "wal") {
-            files.push(path);
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
-fn damage_in(path: &Path, is_last: bool) -> Result<Option<StorageError>, StorageError> {
-    let file = File::open(path).map_err(StorageError::io("open", path))?;
-    let length = file.metadata().map_err(StorageError::io("read the size of", path))?.len();
-    let mut reader = Counting { input: BufReader::new(file), read: 0 };
-    for number in 0u64.. {
-        let offset = reader.read;
-        if offset == length {
-            break;
-        }
-        let Err(error) = RaftLogRecord::<Records>::decode(&mut reader) else { continue };
-        if error.raw_os_error().is_some() {
-            return Err(StorageError::io("read", path)(error));
-        }
-        if is_last && error.kind() == io::ErrorKind::UnexpectedEof {
-            break;
-        }
-        return Ok(Some(StorageError::Damaged {
-            path: path.to_owned(),
-            offset,
-            place: format!("record {number}"),
-            what: error.to_string(),
-        }));
-    }
-    Ok(None)
-}
-
-struct Counting<R> {
-    input: R,
-    read: u64,
-}
-
-impl<R: Read> Read for Counting<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.input.read(buffer)?;
-        self.read += count as u64;
-        Ok(count)
-    }
+fn is_blank(bytes: &[u8]) -> bool {
+    bytes.chunks(SECTOR).all(|sector| *sector == [0; SECTOR][..sector.len()])
 }

@@ -1,7 +1,7 @@
-//! The Raft log on disk. [`LogStore`] implements openraft's `RaftLogStorage` with the library raft-log.
+//! The Raft log on disk. [`LogStore`] implements openraft's `RaftLogStorage`.
 //!
 //! ```text
-//!   Raft ── append ──► tail in memory ──► queue ──► pando-storage: raft-log ──► its flush thread: write, sync ──► answer
+//!   Raft ── append ──► tail in memory ──► queue ──► pando-storage: write, sync ──► answer
 //!   replication, apply ◄── the tail, or the same queue for older entries
 //! ```
 //!
@@ -14,21 +14,28 @@
 //! 1. The last file ends inside a record, or in nothing but zeros. A crash during a write or a full disk leaves such an
 //!    end, and no fsync has covered it, so it is cut off. The rest is synced before the log counts as open, because a
 //!    killed process may have left whole records unsynced.
+//!
+//!    In a file that is [filled ahead](LogOptions::fills_ahead), a crash can leave any sectors of the last write as
+//!    zeros. Each write there begins with a checkpoint, and only after the sync of the write before it. So a bad record
+//!    is cut off too, with all that follows, if one of its sectors has only zeros and no checkpoint follows it.
 //! 2. Any other damage is an error that names the file and the byte, and changes nothing. Examples are a flipped bit, a
-//!    hole, a missing file before the last one, and entries that are not consecutive. A torn write whose blocks reached
-//!    the disk out of order is refused too, because it looks like damage. Losing an acknowledged entry would be worse
-//!    than a node that must rejoin.
+//!    hole, a missing file before the last one, and entries that are not consecutive. In a file that is not filled ahead,
+//!    a torn write whose blocks reached the disk out of order is refused too, because it looks like damage. Losing an
+//!    acknowledged entry would be worse than a node that must rejoin.
 //! 3. The disk has lost synced data at the end of the last file, or that whole file. This looks like case 1, so this
 //!    node loses the entries after the last intact record, but never earlier ones. A voter whose disk ignores fsync
 //!    must be wiped, so that it returns under a new id. If it is not wiped, the leader sends the lost entries again.
-//!    See `allow_log_reversion` in [`crate::raft::config`].
+//!    See `allow_log_reversion` in [`crate::raft::config`]. Damage in the very last write has the same effect, if its
+//!    record happens to contain a sector of zeros.
 //!
 //! If the disk is full, the writes wait for room, as `open_log.rs` describes. After any other failure, the log refuses
 //! all further writes with the first error, until the process ends.
 
 mod files;
 mod open_log;
+mod positions;
 mod rewind;
+mod segment;
 mod tail;
 mod thread;
 
@@ -39,7 +46,6 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use futures_util::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -50,7 +56,8 @@ use pando_protocol::codec::CodecError;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
-use self::files::{LogChange, LogFiles, LogPositions};
+use self::files::{LogChange, LogFiles};
+use self::positions::LogPositions;
 use self::tail::Tail;
 use self::thread::StorageThread;
 pub use super::damage::Cut;
@@ -66,16 +73,14 @@ pub const READ_LIMIT: usize = 1 << 20;
 /// read them without waiting for the thread that accesses the disk.
 const RECENT_BYTES: usize = 4 << 20;
 
-/// The sizes and times with which the log is stored.
+/// How the log is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// The bytes of entries that are cached in memory, in addition to those of the newest file. The default is 16 MiB.
-    pub cache_bytes: usize,
     /// The size in bytes at which the log begins a new file. A purge frees only whole files. The default is 16 MiB.
     pub file_bytes: usize,
-    /// How long the log waits for further writes before an fsync, so that they can share it. The default is 0, because
-    /// the leader writes its next entry only after the last one is committed, so waiting would gain nothing.
-    pub flush_window: Duration,
+    /// Whether the newest file is filled with zeros ahead of its records, which makes syncs quicker. It is off by
+    /// default, because builds before version 8 of the rules take a torn write in such a file for damage.
+    pub fills_ahead: bool,
     /// The most bytes that may wait for their sync. Beyond that, an append blocks Raft until a sync ends. The default
     /// is 64 MiB.
     pub flush_queue_bytes: usize,
@@ -83,7 +88,7 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { cache_bytes: 16 << 20, file_bytes: 16 << 20, flush_window: Duration::ZERO, flush_queue_bytes: 64 << 20 }
+        Self { file_bytes: 16 << 20, fills_ahead: false, flush_queue_bytes: 64 << 20 }
     }
 }
 
@@ -92,16 +97,15 @@ impl LogOptions {
     /// purge can free only whole files. No value exceeds its default.
     pub fn for_size(bytes: u64) -> Self {
         let most = Self::default();
-        let within = |bytes: u64, most: usize| usize::try_from(bytes).unwrap_or(most).min(most);
-        Self { cache_bytes: within(bytes, most.cache_bytes), file_bytes: within(bytes / 4, most.file_bytes), ..most }
+        Self { file_bytes: usize::try_from(bytes / 4).unwrap_or(usize::MAX).min(most.file_bytes), ..most }
     }
 
-    /// Reduces the sizes of the cache and of the log files for a node whose memory `limit` is small. The newest file is
-    /// held in memory too, so each of the two gets at most a 32nd of `limit`, but no less than 1 MiB.
+    /// Reduces the size of the log files for a node whose memory `limit` is small. Opening the log reads one whole file
+    /// at a time, so a file gets at most a 32nd of `limit`, but no less than 1 MiB.
     #[must_use]
     pub fn within_memory(self, limit: u64) -> Self {
         let most = usize::try_from(limit / 32).unwrap_or(usize::MAX).max(1 << 20);
-        Self { cache_bytes: self.cache_bytes.min(most), file_bytes: self.file_bytes.min(most), ..self }
+        Self { file_bytes: self.file_bytes.min(most), ..self }
     }
 }
 
@@ -157,7 +161,7 @@ pub struct LogExtent {
 pub struct FileExtent {
     /// The index of the last entry that the log had at the end of this file, or `None` if it had none yet.
     pub last: Option<u64>,
-    /// The size of the file in bytes.
+    /// The bytes of the file's records.
     pub bytes: u64,
 }
 
@@ -167,7 +171,7 @@ impl LogStore {
     /// This fails if the log has any other damage, if it has a newer format, or if it is already open in this or
     /// another process.
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
-        let (files, cuts) = LogFiles::open(folder, options)?;
+        let (files, cuts) = LogFiles::open(folder)?;
         let state =
             StateInMemory { positions: files.positions(), unwritten_commit: None, tail: Tail::default(), lost: None };
         let thread = StorageThread::start(files, options.clone())
@@ -194,6 +198,11 @@ impl LogStore {
     #[must_use]
     pub fn on(self, disk: Disk) -> Self {
         Self { disk, ..self }
+    }
+
+    /// Turns on [`LogOptions::fills_ahead`] for all later writes.
+    pub fn fill_ahead(&self) {
+        self.shared.thread.queue(|log| log.options.fills_ahead = true);
     }
 
     /// The term of the newest vote that is on disk.
@@ -495,7 +504,7 @@ impl RaftLogStorage<Types> for LogStore {
         debug_assert!(state.positions.purged <= last, "a truncation must never reach into the purged entries");
         state.positions.last = last;
         state.tail.truncate(first_gone);
-        self.write(&mut state, LogChange::Truncate(first_gone), drop);
+        self.write(&mut state, LogChange::Truncate(last), drop);
         Ok(())
     }
 

@@ -5,9 +5,9 @@
 //!   payload = length | CRC32C of the length | bytes          a record = type | its values | CRC32, by raft-log
 //! ```
 //!
-//! If a file ends inside a record, raft-log assumes a torn write and cuts the record off. So damage must never look
+//! If a file ends inside a record, the log assumes a torn write and cuts the record off. So damage must never look
 //! like an early end of the file. Every size is therefore fixed or has its own checksum, and each kind of value begins
-//! with its own marker byte. Damage then always gives `InvalidData`, and raft-log refuses to open the log.
+//! with its own marker byte. Damage then always gives `InvalidData`, and the log refuses to open.
 
 use std::io::{self, Read, Write};
 
@@ -25,7 +25,13 @@ const LOG_ID_MARK: u8 = 0xA5;
 const VOTE_MARK: u8 = 0xC3;
 const USER_DATA_MARK: u8 = 0x96;
 
-/// The types that Pando stores in raft-log.
+/// The first bytes of a checkpoint. That record repeats the vote and the positions of the log.
+pub(super) const CHECKPOINT_TYPE: [u8; 4] = [0, 0, 0, 5];
+
+/// A record of the log. The library raft-log encodes it.
+pub(super) type Record = raft_log::RaftLogRecord<Records>;
+
+/// The types of the values in a record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Records;
 
@@ -33,7 +39,7 @@ impl raft_log::Types for Records {
     type LogId = StoredLogId;
     type LogPayload = RecordedPayload;
     type Vote = StoredVote;
-    type Callback = Flushed;
+    type Callback = std::sync::mpsc::SyncSender<io::Result<()>>;
     type UserData = NoUserData;
 
     fn log_index(id: &StoredLogId) -> u64 {
@@ -41,13 +47,9 @@ impl raft_log::Types for Records {
     }
 
     fn payload_size(payload: &RecordedPayload) -> u64 {
-        payload.0.len() as u64 + CACHE_OVERHEAD
+        payload.0.len() as u64
     }
 }
-
-// The bytes that an entry takes in raft-log's cache in addition to its payload. They cover its key, its share of the
-// map's nodes, and the pointer to the payload.
-const CACHE_OVERHEAD: u64 = 128;
 
 /// The encoded payload of an entry. The log does not interpret these bytes.
 #[derive(Debug, Clone)]
@@ -56,37 +58,6 @@ pub(super) struct RecordedPayload(pub Bytes);
 /// An empty value for raft-log's user data, which Pando does not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NoUserData;
-
-/// A callback that runs once the earlier writes are synced, or once they have failed.
-///
-/// raft-log drops the callbacks that still wait when its flush thread fails. Such a callback is called with `None`.
-pub(super) struct Flushed(Option<Box<OnFlush>>);
-
-type OnFlush = dyn FnOnce(Option<io::Result<()>>) + Send;
-
-impl Flushed {
-    pub(super) fn new(callback: impl FnOnce(Option<io::Result<()>>) + Send + 'static) -> Self {
-        Self(Some(Box::new(callback)))
-    }
-
-    fn call(&mut self, result: Option<io::Result<()>>) {
-        if let Some(callback) = self.0.take() {
-            callback(result);
-        }
-    }
-}
-
-impl raft_log::Callback for Flushed {
-    fn send(mut self, result: io::Result<()>) {
-        self.call(Some(result));
-    }
-}
-
-impl Drop for Flushed {
-    fn drop(&mut self) {
-        self.call(None);
-    }
-}
 
 impl Encode for StoredLogId {
     fn encode<W: Write>(&self, out: W) -> io::Result<usize> {

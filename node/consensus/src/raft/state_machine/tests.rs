@@ -131,7 +131,7 @@ struct Node {
 impl Node {
     async fn start(folder: &Path, rules: Rules) -> Self {
         let snapshots = SnapshotStore::open(folder).unwrap();
-        let options = LogOptions { file_bytes: 4096, cache_bytes: 4096, ..LogOptions::default() };
+        let options = LogOptions { file_bytes: 4096, fills_ahead: true, ..LogOptions::default() };
         let log = LogStore::open(&folder.join("log"), &options).unwrap();
         let (machine, published, _) = Machine::open(snapshots.clone(), rules).unwrap();
         log.ensure_follows(published.borrow().applied.as_ref().map(|id| id.index)).unwrap();

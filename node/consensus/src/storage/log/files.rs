@@ -1,39 +1,43 @@
-//! Reads and writes the files of the Raft log with the `raft-log` crate. Every function here may block on the disk.
+//! Reads and writes the files of the Raft log. Every function here may block on the disk.
 #![expect(clippy::disallowed_methods, reason = "runs at the start of a node, and then on the storage thread")]
 
-use std::fs::File;
+mod opening;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use openraft::EntryPayload;
-use pando_node_host::disk::room;
-use pando_supervision::Command;
-use raft_log::RaftLog;
-use raft_log::api::raft_log_writer::RaftLogWriter;
-use raft_log::codeq::Span;
+use bytes::Bytes;
+use raft_log::RaftLogAction::{self, Append, Commit, PurgeUpto, SaveVote, TruncateAfter};
+use raft_log::codeq::{Decode, Encode};
 
-use super::{Cut, FileExtent, LogExtent, LogOptions, next_index, not_understood};
+use self::opening::FolderLock;
+#[cfg(test)]
+pub(super) use self::opening::forget_cached;
+use super::positions::LogPositions;
+use super::segment::{self, Segment};
+use super::{FileExtent, LogExtent, LogOptions, next_index, not_understood};
 use crate::storage::error::StorageError;
-use crate::storage::format::{StoredLogId, StoredVote, decode_payload, newer_codec};
-use crate::storage::wal::{Flushed, RecordedPayload, Records};
-use crate::storage::{damage, folder};
+use crate::storage::folder;
+use crate::storage::format::{StoredLogId, StoredVote, decode_payload};
+use crate::storage::wal::{Record, RecordedPayload, Records};
 use crate::types::Entry;
 
-/// The open log.
+/// The open log. After a failed change or flush, it must be opened again before anything else is written.
 #[derive(Debug)]
 pub(super) struct LogFiles {
-    log: RaftLog<Records>,
     folder: PathBuf,
-}
-
-/// The vote of a log, and the ids of its last purged, last committed and last entry.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct LogPositions {
-    pub(super) vote: Option<StoredVote>,
-    pub(super) purged: Option<StoredLogId>,
-    pub(super) committed: Option<StoredLogId>,
-    pub(super) last: Option<StoredLogId>,
+    /// The oldest file comes first. An open log has at least one.
+    segments: Vec<Segment>,
+    positions: LogPositions,
+    /// The position and the length of the record of each entry, by index.
+    places: BTreeMap<u64, (u64, usize)>,
+    /// The records for the next flush.
+    unwritten: Vec<u8>,
+    /// Whether `unwritten` begins with a checkpoint that is not the first of its file.
+    is_marked: bool,
+    _lock: FolderLock,
 }
 
 /// A change of the log.
@@ -43,51 +47,21 @@ pub(super) enum LogChange {
     None,
     Vote(StoredVote),
     Append(Vec<(StoredLogId, RecordedPayload)>),
-    /// Removes the entries from this index on.
-    Truncate(u64),
+    /// Removes the entries after this one.
+    Truncate(Option<StoredLogId>),
     /// Removes the entries up to and including this one.
     Purge(StoredLogId),
 }
 
 impl LogFiles {
-    /// Opens and checks the log. If a file ends in an incomplete record, as after a crash, that record is removed. The
-    /// returned list says where this has happened.
-    pub(super) fn open(folder: &Path, options: &LogOptions) -> Result<(Self, Vec<Cut>), StorageError> {
-        folder::make(folder).map_err(StorageError::io("create", folder))?;
-        for file in damage::log_files(folder)? {
-            forget_cached(&file).map_err(StorageError::io("sync", &file))?;
-        }
-        let before = damage::sizes(folder)?;
-        let config = Arc::new(configuration(folder, options)?);
-        let log = match RaftLog::open(config.clone()) {
-            // After it has cut a record off, raft-log begins a new file. The second try finds a whole log, and writes nothing.
-            Err(error) if room::is_lacking(&error) => RaftLog::open(config),
-            opened => opened,
-        };
-        let log = log.map_err(|error| damage::why_refused(folder, error))?;
-        let cuts = damage::cut_off(before)?;
-        let files = Self { log, folder: folder.into() };
-        files.sync_newest()?;
-        files.ensure_contiguous()?;
-        files.ensure_known_format()?;
-        Ok((files, cuts))
-    }
-
     pub(super) fn positions(&self) -> LogPositions {
-        let state = self.log.log_state();
-        LogPositions {
-            vote: state.vote().copied(),
-            purged: state.purged().copied(),
-            committed: state.committed().copied(),
-            last: state.last().copied(),
-        }
+        self.positions
     }
 
     pub(super) fn extent(&self) -> LogExtent {
-        let stat = self.log.stat();
-        let LogPositions { purged, last, .. } = self.positions();
-        let files = stat.closed_chunks.iter().chain([&stat.open_chunk]);
-        let files = files.map(|file| FileExtent { last: file.log_state.last().map(|id| id.index), bytes: file.size });
+        let LogPositions { purged, last, .. } = self.positions;
+        let files =
+            self.segments.iter().map(|file| FileExtent { last: file.last.map(|id| id.index), bytes: file.used });
         LogExtent { purged: purged.map(|id| id.index), last: last.map(|id| id.index), files: files.collect() }
     }
 
@@ -96,8 +70,8 @@ impl LogFiles {
     pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for record in self.log.read(from, to) {
-            let (id, RecordedPayload(stored)) = record.map_err(StorageError::io("read the log in", &self.folder))?;
+        for record in self.stored(from, to) {
+            let (id, stored) = record.map_err(StorageError::io("read the log in", &self.folder))?;
             let payload = decode_payload(&stored)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, not_understood(id.index, &error)))?;
             entries.push(Entry { log_id: id.into(), payload });
@@ -113,122 +87,109 @@ impl LogFiles {
         &self.folder
     }
 
-    /// The position after the last record, in bytes since the log was created.
-    pub(super) fn end(&mut self) -> io::Result<u64> {
-        Ok(self.log.append([])?.end().0)
-    }
-
-    /// Asks raft-log's flush thread to write and sync all changes. That thread then calls `flushed`.
-    pub(super) fn flush(&mut self, flushed: Flushed) -> io::Result<()> {
-        self.log.flush(true, Some(flushed))
-    }
-
-    /// Waits until the flush thread has nothing to do. Returns the error that has ended it, if there is one.
-    pub(super) fn settle(&self) -> io::Result<()> {
-        self.log.wait_worker_idle()
+    /// The position after the last written record, in bytes since the log was created.
+    pub(super) fn end(&self) -> u64 {
+        self.segments.last().map_or(0, Segment::end)
     }
 
     /// Adds a commit index and a change, for the next [`Self::flush`].
-    pub(super) fn change(&mut self, committed: Option<StoredLogId>, change: LogChange) -> io::Result<()> {
+    pub(super) fn change(
+        &mut self,
+        committed: Option<StoredLogId>,
+        change: &LogChange,
+        options: &LogOptions,
+    ) -> io::Result<()> {
+        let mut add = |action| self.add(action, options);
         if let Some(committed) = committed {
-            self.log.commit(committed)?;
+            add(Commit(committed))?;
         }
         match change {
             LogChange::None => Ok(()),
-            LogChange::Vote(vote) => self.log.save_vote(vote).map(drop),
-            LogChange::Append(records) => self.log.append(records).map(drop),
-            LogChange::Truncate(first_gone) => self.log.truncate(first_gone).map(drop),
-            LogChange::Purge(through) => self.log.purge(through).map(drop),
+            LogChange::Vote(vote) => add(SaveVote(*vote)),
+            LogChange::Append(entries) => {
+                entries.iter().try_for_each(|(id, payload)| add(Append(*id, payload.clone())))
+            }
+            LogChange::Truncate(last) => add(TruncateAfter(*last)),
+            LogChange::Purge(through) => add(PurgeUpto(*through)),
         }
     }
 
-    /// See [`super::LogStore::ensure_known_rules`].
-    pub(super) fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
-        let LogPositions { purged, last, .. } = self.positions();
-        let end = next_index(last.map(|id| id.index));
-        let first = next_index(purged.map(|id| id.index).max(after)).min(end);
-        for record in self.log.read(first, end) {
-            let (id, RecordedPayload(stored)) = record.map_err(StorageError::io("read", &self.folder))?;
-            let unknown = |error| self.contradiction(not_understood(id.index, &error));
-            let EntryPayload::Normal(sealed) = decode_payload(&stored).map_err(unknown)? else { continue };
-            let raised = sealed.decode().map_err(unknown)?.commands.into_iter().filter_map(|command| match command {
-                Command::RaiseRules(version) => Some(version),
-                _ => None,
-            });
-            if let Some(found) = raised.max().filter(|version| *version > known) {
-                return Err(StorageError::NewerRules { found, known });
-            }
+    /// Writes and syncs all changes.
+    pub(super) fn flush(&mut self, options: &LogOptions) -> io::Result<()> {
+        let records = std::mem::take(&mut self.unwritten);
+        let is_marked = std::mem::take(&mut self.is_marked);
+        let last = self.positions.last;
+        let newest = self.newest();
+        newest.write(&records, options.file_bytes as u64)?;
+        newest.last = last;
+        newest.marks_writes |= is_marked;
+        Ok(())
+    }
+
+    /// Deletes the older files that have only purged entries. The purge must be flushed.
+    pub(super) fn delete_purged(&mut self) -> io::Result<()> {
+        let Some(purged) = self.positions.purged else { return Ok(()) };
+        while self.segments.len() > 1 && self.segments[0].last <= Some(purged) {
+            fs::remove_file(&self.segments[0].path)?;
+            self.segments.remove(0);
+            // A crash must not bring back an older file without the ones after it.
+            folder::sync(&self.folder)?;
         }
         Ok(())
     }
 
-    // Syncs the newest log file and the folder. A killed node may have left records that it wrote but did not sync.
-    // Raft treats them as stored after this start, so they must survive a power failure. Older files need no sync,
-    // because each was synced before the next one got its first record.
-    fn sync_newest(&self) -> Result<(), StorageError> {
-        let files = damage::log_files(&self.folder)?;
-        if let Some(newest) = files.last() {
-            File::open(newest).and_then(|file| file.sync_all()).map_err(StorageError::io("sync", newest))?;
+    fn add(&mut self, action: RaftLogAction<Records>, options: &LogOptions) -> io::Result<()> {
+        if self.unwritten.is_empty() && (options.fills_ahead || self.newest().marks_writes) {
+            self.unwritten = self.positions.checkpoint()?;
+            self.is_marked = true;
         }
-        folder::sync(&self.folder).map_err(StorageError::io("sync the folder", &self.folder))
-    }
-
-    // Checks that the first and the last entry of the log can be read. raft-log itself checks that the records are
-    // consecutive, but it does not notice if the oldest files are missing.
-    fn ensure_contiguous(&self) -> Result<(), StorageError> {
-        let LogPositions { purged, last, .. } = self.positions();
-        let first = next_index(purged.map(|id| id.index));
-        let Some(last) = last.map(|id| id.index).filter(|last| *last >= first) else { return Ok(()) };
-        for index in [first, last] {
-            if self.log.read(index, index + 1).next().is_none() {
-                return Err(self.contradiction(format!("entry {index} is missing: a file of the log is gone")));
-            }
+        let record = Record::Action(action);
+        let position = self.end() + self.unwritten.len() as u64;
+        let length = record.encode(&mut self.unwritten)?;
+        self.follow(&record, position, length).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        if self.newest().used + self.unwritten.len() as u64 >= options.file_bytes as u64 {
+            self.flush(options)?;
+            self.begin_file()?;
         }
         Ok(())
     }
 
-    // Refuses a log that a newer build has written in a format that this build cannot read. Checking the newest entry
-    // is enough, because a build never appends after an entry that it cannot read.
-    fn ensure_known_format(&self) -> Result<(), StorageError> {
-        let last = self.positions().last.map_or(0, |id| id.index);
-        let newest =
-            self.log.read(last, last + 1).next().transpose().map_err(StorageError::io("read", &self.folder))?;
-        let Some((_, RecordedPayload(stored))) = newest else { return Ok(()) };
-        let Some(newer) = decode_payload(&stored).err().as_ref().and_then(newer_codec) else { return Ok(()) };
-        let what = format!("{newer}, since its entry {last} at the latest");
-        Err(StorageError::NewerFormat { path: self.folder.clone(), what })
+    /// Updates the positions and the places of the entries.
+    fn follow(&mut self, record: &Record, position: u64, length: usize) -> Result<(), String> {
+        self.positions.follow(record)?;
+        match record {
+            Record::Action(Append(id, _)) => _ = self.places.insert(id.index, (position, length)),
+            Record::Action(TruncateAfter(last)) => _ = self.places.split_off(&next_index(last.map(|id| id.index))),
+            Record::Action(PurgeUpto(id)) => self.places = self.places.split_off(&(id.index + 1)),
+            Record::Action(SaveVote(_) | Commit(_)) | Record::Checkpoint(_) => {}
+        }
+        Ok(())
     }
 
-    fn contradiction(&self, what: String) -> StorageError {
-        StorageError::Contradiction { path: self.folder.clone(), what }
+    /// The newest file must be flushed. So only the last file of a log can have a torn end or zeros.
+    fn begin_file(&mut self) -> io::Result<()> {
+        self.newest().trim()?;
+        let path = segment::path_of(&self.folder, self.end());
+        File::create_new(&path)?;
+        folder::sync(&self.folder)?;
+        self.segments.push(Segment::open(path, self.end())?);
+        self.unwritten = self.positions.checkpoint()?;
+        Ok(())
     }
-}
 
-/// Makes the next read of a file come from the disk.
-///
-/// Linux reports a failed write-back only once. It then keeps the pages as if they were written, and a later fsync
-/// succeeds. A node that starts again after such an error would read entries from memory that its disk does not have.
-pub(super) fn forget_cached(path: &Path) -> io::Result<()> {
-    let file = File::open(path)?;
-    file.sync_data()?; // Only clean pages are dropped.
-    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
-}
+    fn newest(&mut self) -> &mut Segment {
+        self.segments.last_mut().expect("an open log has a file")
+    }
 
-fn configuration(folder: &Path, options: &LogOptions) -> Result<raft_log::Config, StorageError> {
-    let Some(text) = folder.to_str() else {
-        let source = io::Error::new(io::ErrorKind::InvalidInput, "the path is not UTF-8");
-        return Err(StorageError::Io { doing: "use", path: folder.to_owned(), source });
-    };
-    let mut config = raft_log::Config::new(text);
-    config.log_cache_capacity = Some(options.cache_bytes);
-    // raft-log limits its cache of entries both by bytes and by number. Set the number high, so that normally only the
-    // byte limit applies. Even a million empty entries take at most 128 MB.
-    config.log_cache_max_items = Some(1 << 20);
-    config.wal.chunk_max_size = Some(options.file_bytes);
-    config.wal.flush_batch_wait = Some(options.flush_window);
-    config.wal.flush_queue_max_bytes = Some(options.flush_queue_bytes);
-    // Files are read once from start to end, so the default buffer of 64 MiB gains nothing.
-    config.wal.read_buffer_size = Some(1 << 20);
-    config.wal.truncate_incomplete_record = Some(true);
-    Ok(config)
+    /// The ids and the encoded payloads of the entries from `from` up to but not including `to`.
+    fn stored(&self, from: u64, to: u64) -> impl Iterator<Item = io::Result<(StoredLogId, Bytes)>> {
+        self.places.range(from..to).map(|(index, &(position, length))| {
+            let missing = || io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index} is missing"));
+            let file = self.segments.iter().rfind(|file| file.start <= position).ok_or_else(missing)?;
+            match Record::decode(file.read(position, length)?.as_slice())? {
+                Record::Action(Append(id, RecordedPayload(payload))) if id.index == *index => Ok((id, payload)),
+                _ => Err(missing()),
+            }
+        })
+    }
 }

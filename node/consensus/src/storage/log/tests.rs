@@ -1,6 +1,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use openraft::EntryPayload;
@@ -12,10 +13,12 @@ use tempfile::TempDir;
 
 use super::files::forget_cached;
 use super::*;
-use crate::storage::damage;
 use crate::storage::wal::Records;
 use crate::types::sealed::Sealed;
 use crate::types::{LeaderId, Types};
+
+mod filled;
+mod released;
 
 impl LogStore {
     /// Simulates a frozen disk. No further change is written until the result is dropped.
@@ -41,12 +44,12 @@ fn entry(term: u64, index: u64, weight: usize) -> Entry {
     Entry { log_id: id(term, index), payload: EntryPayload::Normal(Sealed::new(&batch).unwrap()) }
 }
 
-fn options() -> LogOptions {
-    LogOptions { flush_window: Duration::ZERO, ..LogOptions::default() }
+fn log_files(folder: &Path) -> Vec<PathBuf> {
+    segment::list(folder).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
 fn open(folder: &Path) -> Result<LogStore, StorageError> {
-    LogStore::open(folder, &options())
+    LogStore::open(folder, &LogOptions::default())
 }
 
 async fn append(log: &mut LogStore, entries: Vec<Entry>) {
@@ -76,7 +79,7 @@ async fn small_log(folder: &Path) -> PathBuf {
 }
 
 fn only_file(folder: &Path) -> PathBuf {
-    let mut files = damage::log_files(folder).unwrap();
+    let mut files = log_files(folder);
     assert_eq!(files.len(), 1, "{files:?}");
     files.remove(0)
 }
@@ -168,7 +171,8 @@ async fn a_torn_end_is_cut_and_what_was_acknowledged_before_stays() {
 
 /// A log of several files.
 async fn long_log(folder: &Path) -> LogStore {
-    let mut log = LogStore::open(folder, &LogOptions { file_bytes: 4096, cache_bytes: 1024, ..options() }).unwrap();
+    let mut log =
+        LogStore::open(folder, &LogOptions { file_bytes: 4096, fills_ahead: true, ..LogOptions::default() }).unwrap();
     for index in 0..400 {
         append(&mut log, vec![entry(1, index, 3)]).await;
     }
@@ -181,7 +185,7 @@ async fn long_log(folder: &Path) -> LogStore {
 async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     drop(long_log(folder.path()).await);
-    let files = damage::log_files(folder.path()).unwrap();
+    let files = log_files(folder.path());
     let [.., before, last] = files.as_slice() else { panic!("{files:?}") };
     fs::remove_file(last).unwrap();
     let mut log = open(folder.path()).unwrap();
@@ -191,11 +195,6 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let begun = fs::read(before).unwrap();
     let first = record_bounds(&begun)[1];
     for bytes in [0, 1, first - 1] {
-        // The previous `open` has created a new last file. Remove it, so that the test can write a truncated file in
-        // its place.
-        for newer in damage::log_files(folder.path()).unwrap().into_iter().filter(|path| path > before) {
-            fs::remove_file(newer).unwrap();
-        }
         fs::write(name, &begun[..bytes]).unwrap();
         let mut log = open(folder.path()).unwrap();
         assert_eq!(all(&mut log).await, whole);
@@ -208,7 +207,7 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
 async fn a_missing_file_refuses_to_open() {
     let folder = tempfile::tempdir().unwrap();
     drop(long_log(folder.path()).await);
-    let files = damage::log_files(folder.path()).unwrap();
+    let files = log_files(folder.path());
     assert!(files.len() > 3);
     for missing in [0, 1] {
         let other = tempfile::tempdir().unwrap();
@@ -225,7 +224,7 @@ async fn a_missing_file_refuses_to_open() {
 async fn a_torn_file_that_is_not_the_last_refuses_to_open() {
     let folder = tempfile::tempdir().unwrap();
     drop(long_log(folder.path()).await);
-    let files = damage::log_files(folder.path()).unwrap();
+    let files = log_files(folder.path());
     let bytes = fs::read(&files[1]).unwrap();
     fs::write(&files[1], &bytes[..bytes.len() - 3]).unwrap();
     let refused = open(folder.path()).unwrap_err();
@@ -359,7 +358,7 @@ async fn after_a_failed_write_the_log_takes_no_more_and_names_the_first_reason()
 async fn while_the_disk_hangs_changes_return_and_can_be_read_until_too_much_is_unsynced() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Disk::new(folder.path());
-    let options = LogOptions { flush_queue_bytes: 10_000, ..options() };
+    let options = LogOptions { flush_queue_bytes: 10_000, ..LogOptions::default() };
     let mut log = LogStore::open(folder.path(), &options).unwrap().on(disk.clone());
     let thaw = log.freeze();
     let mut changes = log.clone();

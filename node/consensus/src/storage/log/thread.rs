@@ -1,5 +1,6 @@
 //! The thread `pando-storage`, which owns the files of the log and works through a queue.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,15 +8,13 @@ use std::thread::JoinHandle;
 
 use pando_node_host::disk::{Disk, DiskOperation, room};
 use pando_node_host::simulated::{self, Simulator, Work};
-use raft_log::Callback;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::LogOptions;
 use super::files::{LogChange, LogFiles};
-use super::open_log::{LogWrite, OpenLog};
+use super::open_log::{Answer, LogWrite, OpenLog, ended};
 use crate::storage::format::StoredLogId;
-use crate::storage::wal::Flushed;
 
 /// The handle of the thread. Dropping it waits until the queue is done and the files are closed.
 #[derive(Debug)]
@@ -31,10 +30,8 @@ pub(super) struct StorageThread {
 }
 
 enum StorageJob {
-    Do(Box<dyn FnOnce(&OpenLog) + Send>),
+    Do(Box<dyn FnOnce(&mut OpenLog) + Send>),
     Write(LogWrite),
-    /// A write has failed.
-    Recover,
     Close,
 }
 
@@ -43,29 +40,45 @@ enum StorageJob {
 #[derive(Debug, Default)]
 struct Syncs {
     unanswered: usize,
-    current: Option<DiskOperation>,
+    current: Option<(Disk, DiskOperation)>,
+}
+
+impl Syncs {
+    fn note_queued(&mut self, disk: &Disk) {
+        self.unanswered += 1;
+        self.current.get_or_insert_with(|| (disk.clone(), disk.sync_operation()));
+    }
+
+    /// Notes the end of a sync that has covered this many writes.
+    fn note_synced(&mut self, writes: usize) {
+        self.unanswered -= writes;
+        if writes > 0
+            && let Some((disk, _)) = self.current.take()
+            && self.unanswered > 0
+        {
+            let next = disk.sync_operation();
+            self.current = Some((disk, next));
+        }
+    }
 }
 
 impl StorageThread {
     #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
     pub(super) fn start(files: LogFiles, options: LogOptions) -> io::Result<Self> {
         let (jobs, queue) = unbounded_channel::<StorageJob>();
-        let is_simulated = simulated::simulator().is_some();
-        // A simulation waits for each write, and no other thread may wake its tasks.
-        let waker = (!is_simulated).then(|| jobs.clone());
-        let wake = Arc::new(move || waker.iter().for_each(|jobs| _ = jobs.send(StorageJob::Recover)));
-        let log = Arc::new(Mutex::new(OpenLog::new(files, options, wake)?));
+        let log = Arc::new(Mutex::new(OpenLog::new(files, options)));
+        let syncs = Arc::<Mutex<Syncs>>::default();
         let is_closing = Arc::new(AtomicBool::new(false));
-        let (shared, closing) = (log.clone(), is_closing.clone());
+        let (shared, timed, closing) = (log.clone(), syncs.clone(), is_closing.clone());
         let mut thread = None;
         match simulated::simulator() {
-            Some(simulator) => drop(tokio::spawn(simulate(simulator, shared, queue))),
+            Some(simulator) => drop(tokio::spawn(simulate(simulator, shared, timed, queue))),
             None => {
                 let builder = std::thread::Builder::new().name("pando-storage".into());
-                thread = Some(builder.spawn(move || work(&shared, &closing, queue))?);
+                thread = Some(builder.spawn(move || work(&shared, &timed, &closing, queue))?);
             }
         }
-        Ok(Self { jobs, thread, log, is_closing, syncs: Arc::default() })
+        Ok(Self { jobs, thread, log, is_closing, syncs })
     }
 
     /// Direct access to the files, for the start of a node. This blocks while the thread works on them.
@@ -74,7 +87,7 @@ impl StorageThread {
     }
 
     /// Queues a closure to run on the storage thread. The closure is dropped if that thread has panicked.
-    pub(super) fn queue(&self, step: impl FnOnce(&OpenLog) + Send + 'static) {
+    pub(super) fn queue(&self, step: impl FnOnce(&mut OpenLog) + Send + 'static) {
         _ = self.jobs.send(StorageJob::Do(Box::new(step)));
     }
 
@@ -102,13 +115,8 @@ impl StorageThread {
         disk: &Disk,
         answer: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
-        let syncs = self.syncs.clone();
-        let timed = disk.clone();
-        count(&syncs, disk, true);
-        let answer = Flushed::new(move |result| {
-            count(&syncs, &timed, false);
-            answer(result.unwrap_or_else(|| Err(ended())));
-        });
+        lock(&self.syncs).note_queued(disk);
+        let answer = Answer::new(answer);
         _ = self.jobs.send(StorageJob::Write(LogWrite { committed, change, disk: disk.clone(), answer }));
     }
 }
@@ -121,75 +129,65 @@ impl Drop for StorageThread {
     }
 }
 
-/// The error for a call that the thread did not answer.
-pub(super) fn ended() -> io::Error {
-    io::Error::other("the thread that writes the log has ended, which is a bug: start the node again")
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn lock(log: &Mutex<OpenLog>) -> MutexGuard<'_, OpenLog> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
+/// Does the jobs up to the next write, and passes that write and those right after it to the log, so that they share a
+/// sync. Returns the number of writes, or `None` if the log is to be closed.
+fn begin_writes(log: &mut OpenLog, jobs: &mut VecDeque<StorageJob>) -> Option<usize> {
+    let mut writes = 0;
+    while let Some(job) = jobs.pop_front_if(|job| writes == 0 || matches!(job, StorageJob::Write(_))) {
+        match job {
+            StorageJob::Do(step) => step(log),
+            StorageJob::Write(write) => {
+                log.add(write);
+                writes += 1;
+            }
+            StorageJob::Close => return None,
+        }
+    }
+    Some(writes)
 }
 
 #[expect(clippy::disallowed_methods, reason = "on the storage thread")]
-fn work(log: &Mutex<OpenLog>, is_closing: &AtomicBool, mut queue: UnboundedReceiver<StorageJob>) {
+fn work(log: &Mutex<OpenLog>, syncs: &Mutex<Syncs>, is_closing: &AtomicBool, mut queue: UnboundedReceiver<StorageJob>) {
+    let mut jobs = VecDeque::new();
     loop {
-        match queue.blocking_recv() {
-            Some(StorageJob::Do(step)) => step(&lock(log)),
-            Some(StorageJob::Write(write)) => lock(log).write(write),
-            Some(StorageJob::Recover) => {}
-            Some(StorageJob::Close) | None => return,
+        if jobs.is_empty() {
+            jobs.push_back(queue.blocking_recv().unwrap_or(StorageJob::Close));
         }
-        while !lock(log).recover() {
+        jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+        let Some(writes) = begin_writes(&mut lock(log), &mut jobs) else { return };
+        while !lock(log).flush() {
             if is_closing.load(Ordering::Relaxed) {
                 return;
             }
             std::thread::sleep(room::RETRY_EVERY);
         }
+        lock(syncs).note_synced(writes);
     }
 }
 
 /// Does the work of the storage thread in a simulation. A change reaches the files only when its simulated sync ends,
 /// so a simulated crash loses all unsynced changes.
-async fn simulate(simulator: &dyn Simulator, log: Arc<Mutex<OpenLog>>, mut queue: UnboundedReceiver<StorageJob>) {
-    let mut jobs = Vec::new();
-    while queue.recv_many(&mut jobs, usize::MAX).await > 0 {
-        let writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));
-        simulator.wait(if writes { Work::Write } else { Work::Read }).await;
-        for job in jobs.drain(..) {
-            match job {
-                StorageJob::Do(step) => step(&lock(&log)),
-                StorageJob::Write(write) => simulate_write(&log, write).await,
-                StorageJob::Recover => {}
-                StorageJob::Close => return,
+async fn simulate(
+    simulator: &dyn Simulator,
+    log: Arc<Mutex<OpenLog>>,
+    syncs: Arc<Mutex<Syncs>>,
+    mut queue: UnboundedReceiver<StorageJob>,
+) {
+    let mut received = Vec::new();
+    while queue.recv_many(&mut received, usize::MAX).await > 0 {
+        let mut jobs = VecDeque::from(std::mem::take(&mut received));
+        let has_writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));
+        simulator.wait(if has_writes { Work::Write } else { Work::Read }).await;
+        while !jobs.is_empty() {
+            let Some(writes) = begin_writes(&mut lock(&log), &mut jobs) else { return };
+            while !lock(&log).flush() {
+                tokio::time::sleep(room::RETRY_EVERY).await;
             }
+            lock(&syncs).note_synced(writes);
         }
-    }
-}
-
-/// Waits for the sync, and then answers from this task. raft-log would answer from its own thread, which does not
-/// follow the simulated time.
-async fn simulate_write(log: &Mutex<OpenLog>, mut write: LogWrite) {
-    let (reply, result) = std::sync::mpsc::channel();
-    let answer = std::mem::replace(&mut write.answer, Flushed::new(move |result| _ = reply.send(result)));
-    lock(log).write(write);
-    loop {
-        _ = lock(log).files().and_then(LogFiles::settle);
-        if let Ok(Some(result)) = result.try_recv() {
-            return answer.send(result);
-        }
-        if !lock(log).recover() {
-            tokio::time::sleep(room::RETRY_EVERY).await;
-        }
-    }
-}
-
-fn count(syncs: &Mutex<Syncs>, disk: &Disk, is_new: bool) {
-    let mut syncs = syncs.lock().unwrap_or_else(PoisonError::into_inner);
-    if is_new {
-        syncs.unanswered += 1;
-        syncs.current.get_or_insert_with(|| disk.sync_operation());
-    } else {
-        syncs.unanswered -= 1;
-        syncs.current = (syncs.unanswered > 0).then(|| disk.sync_operation());
     }
 }
