@@ -72,9 +72,6 @@ pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) ->
         && connection.cluster(Freshness::Stale).await?.value.rules < Some(IMAGE_SIGNALS.since)
     {
         sources.bundle.spec.leave_out_explicit_sigterm();
-        stderr::eprint_message(
-            "pando: warning: an image's stop signal may win over SIGTERM: apply again after the upgrade",
-        );
     }
     if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
         sources.leave_out_empty_folders();

@@ -17,6 +17,7 @@ mod effects;
 mod extensions;
 mod lines;
 mod outcome;
+mod own_key;
 mod repair;
 mod testing;
 mod typed;

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use pando_tests::{beats, needs};
@@ -119,6 +120,53 @@ async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
     pando(&cluster, "restart t/a").with_code(0);
     shows(&cluster, "logs t/a", "got TERM").await;
     shows(&cluster, "history t/a", "its path has a symbolic link").await;
+}
+
+#[tokio::test]
+async fn what_a_tree_had_under_older_rules_runs_as_before_and_only_new_archives_are_checked() {
+    if !can_run() || !needs::programs(&["xz"]) {
+        return;
+    }
+    let own_flags = |_: &str| vec!["--hold-rules=7".into()];
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 0, own_flags, ..Options::default() }).await;
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(7)).await;
+    let config = r#""Cmd": ["sh", "/pando/main.sh"], "StopSignal": "SIGWINCH""#;
+    let script = "for name in WINCH TERM; do trap \"echo got $name in $ROUND; exit\" $name; done\n\
+                  touch /up\nsleep 999 & wait";
+    prepare_with(&cluster, config, script, "env.ROUND = 'first'\nready.exec = ['test', '-e', '/up']");
+    let pack = "for n in old new; do echo >$n; tar -c $n | head -c 1024 >$n.tar; done; tar -cJf new.txz new";
+    assert!(Command::new("sh").args(["-c", pack]).current_dir(cluster.folder()).status().unwrap().success());
+    let refuses = |cluster: &Cluster, why: &str| {
+        let ran = pando(cluster, "apply t.toml").with_code(4);
+        assert!(ran.stderr.contains(why), "{ran:#?}");
+    };
+    edit_spec(&cluster, "files = [", "files = [{ from = 'new.txz', unpack = true }, ");
+    refuses(&cluster, "it uses xz");
+    edit_spec(&cluster, "new.txz", "old.tar");
+    refuses(&cluster, "cut short");
+
+    // The pieces have arrived. Without the check, the tree is stored as an older build stored it.
+    let sources =
+        pando_protocol::spec_file::read_sources(&cluster.folder().join("t.toml"), &Default::default()).unwrap();
+    cluster.client_of("n1").change(Change::Apply(sources.bundle.spec), SOON).await.unwrap();
+    cluster.whole("/t").await;
+    cluster.node("n1").kill();
+    fs::remove_dir_all(cluster.node("n1").data().join("files/unpacked")).unwrap();
+    cluster.node("n1").remove_flag("--hold-rules=7");
+    cluster.node("n1").start();
+    wait_until("the raise", SOON, async || cluster.status().await, |row| row.rules > Some(7)).await;
+    pando(&cluster, "diff t.toml").with_code(0);
+    edit_spec(&cluster, "'first'", "'second'");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+
+    edit_spec(&cluster, "old.tar", "new.tar");
+    refuses(&cluster, "cut short");
+    edit_spec(&cluster, "new.tar", "new.txz");
+    edit_spec(&cluster, "'second'", "'third'");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    shows(&cluster, "logs t/a", "got TERM in second").await;
+    pando(&cluster, "revert t --wait").with_code(0);
+    shows(&cluster, "logs t/a", "got WINCH in third").await;
 }
 
 #[tokio::test]

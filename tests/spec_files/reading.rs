@@ -124,6 +124,7 @@ fn web() -> ChildSpec {
         reads_problems: false,
         same_port: false,
         expand_env: false,
+        has_new_archives: false,
         exec: None,
         on_every_node: false,
         variable_files: Box::default(),

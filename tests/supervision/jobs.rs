@@ -6,7 +6,7 @@ use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec::{Enforcement, NodeAbilities, TreeSpec};
 use pando_protocol::view::{State, Verdict};
 use pando_simulation::rules::jobs::{PERIOD, due_command};
 use pando_simulation::rules::replay::restore;
@@ -485,4 +485,20 @@ fn the_events_of_jobs_store_values_and_readers_get_sentences() {
     assert_eq!(event.stored_text, "");
     let sentence = "/t/j: the run for 2023-11-14T22:13:20Z has failed: exit code 1 after 0 ms";
     assert_eq!(report::event_row(event).text, sentence);
+}
+
+#[test]
+fn naming_the_stop_signal_of_its_image_does_not_repeat_a_job() {
+    let keys = format!("job = true\nimage = {{ sha256 = '{}' }}", "ab".repeat(32));
+    let mut world = with(&written("name = 't'", &[("web", "")]));
+    let node = "n1".parse().unwrap();
+    let session = world.sim.cluster.nodes[&node].current.unwrap();
+    let abilities = NodeAbilities { images: true, ..NodeAbilities::default() };
+    let enforces = Some(Enforcement { abilities, cgroup_problem: None }.into());
+    world.command(Command::NodeKnows { node, session, rules: pando_supervision::RULES, enforces });
+    world.apply(&spec(&keys, ""));
+    world.exit(JOB, ExitHow::Code(0), None);
+    world.settle();
+    world.apply(&spec(&format!("{keys}\nstop_signal = 'TERM'"), ""));
+    assert!(world.sim.cluster.process(&path(JOB)).unwrap().has_finished());
 }

@@ -190,16 +190,34 @@ fn a_broken_update_costs_only_the_first_temporary_child() {
     assert!(world.history("/t/s/b").is_empty());
 }
 
+fn exec(name: &str, child: &str) -> TreeSpec {
+    let mut spec = task(name);
+    let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+    let process = std::sync::Arc::make_mut(process);
+    (process.is_attached, process.exec) = (true, Some(ExecTarget::new(path(child), None).into()));
+    spec
+}
+
+#[test]
+fn a_task_like_a_stopped_child_runs_where_that_child_last_had_a_process() {
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    ["n1", "n2"].into_iter().for_each(|node| world.join(node, 10, &[]));
+    let on = |node: &str| written("name = 't'", &[("a", &format!("place.node = '{node}'"))]);
+    world.apply(&on("n1"));
+    world.stop("/t/a");
+    world.apply(&on("n2"));
+    world.change(Change::Start(path("/t/a"))).unwrap();
+    world.stop("/t/a");
+    assert_eq!(world.last("/t/a").cause.message, "stopped by operator before it started");
+    world.apply(&exec("x", "/t/a"));
+    assert_eq!(world.node_of("/x/task").unwrap(), "n1");
+}
+
 #[test]
 fn a_task_like_a_child_gets_its_node_and_its_settings() {
     let mut world = running("env.A = 'a'");
-    let exec = |name, child| {
-        let mut spec = task(name);
-        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
-        let process = std::sync::Arc::make_mut(process);
-        (process.is_attached, process.exec) = (true, Some(ExecTarget::new(path(child), None).into()));
-        spec
-    };
+
     let node = world.node_of("/t/s/b").unwrap();
     for name in ["x", "y"] {
         world.apply(&exec(name, "/t/s/b"));

@@ -20,6 +20,7 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, TreeSpec};
 use pando_supervision::cluster::{Cluster, Node};
+use pando_supervision::tree::archives::OldArchives;
 use pando_supervision::tree::revert::spec_to_restore;
 use tokio::time::Instant;
 
@@ -31,6 +32,8 @@ type Addresses = BTreeMap<NodeName, String>;
 
 /// Nodes that know this version of the rules answer [`PeerFileCall::Check`].
 const CHECKS_SINCE: u32 = 8;
+/// From this version on, the rules set [`ProcessSpec::has_new_archives`].
+const MARKS_SINCE: u32 = 8;
 /// The most children of a spec whose folders are checked at once. Others wait.
 const CHECKS_AT_ONCE: usize = 16;
 
@@ -52,7 +55,7 @@ impl Api {
             }
             FileCall::Prepare { child, spec } => {
                 versions::await_rules(control, added::DEPLOYING).await?;
-                FileReply::Downloading(self.prepare_ahead(control, child, spec).await?)
+                FileReply::Downloading(self.prepare_for_apply(control, child, spec).await?)
             }
         }))
     }
@@ -181,6 +184,25 @@ impl Api {
                 Err(no_leader(begun.elapsed(), &seen))
             }
         }
+    }
+
+    /// Prepares the files of a spec that the rules have not marked yet.
+    async fn prepare_for_apply(
+        &self,
+        control: &Control,
+        child: Path,
+        mut spec: Arc<ProcessSpec>,
+    ) -> Result<Vec<NodeName>, Rejection> {
+        let cluster = control.cluster();
+        OldArchives::of(&cluster, &child.tree()).mark(&mut spec);
+        let busy = self.prepare_ahead(control, child.clone(), spec.clone()).await?;
+        // Older rules store no mark, so the archives must also pass without it.
+        if busy.is_empty() && spec.has_new_archives && cluster.head.rules < MARKS_SINCE {
+            Arc::make_mut(&mut spec).has_new_archives = false;
+            let call = PeerFileCall::Prepare(spec.clone());
+            return self.download_ahead(control, child, |name, node| can_run(name, node, &spec), call).await;
+        }
+        Ok(busy)
     }
 
     async fn prepare_ahead(

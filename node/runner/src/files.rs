@@ -11,6 +11,7 @@ mod awaited;
 mod conflicts;
 mod download;
 mod eviction;
+mod findings;
 mod folder;
 mod folder_turns;
 mod image;

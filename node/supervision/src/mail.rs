@@ -46,6 +46,7 @@ mod workers;
 
 pub use crate::probes::SWEPT_AT_ONCE;
 pub use crate::state::mailbox::*;
+pub use attempts::main_line;
 pub use dead_letters::{MOVED_AT_ONCE, select};
 pub use delivery::deliveries;
 pub use ids::id_weight;

@@ -1,5 +1,6 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
+pub mod archives;
 mod cron_jobs;
 pub(crate) mod dependencies;
 pub(crate) mod diff;

@@ -311,6 +311,10 @@ pub struct ProcessSpec {
     /// Set if the process is a one-off task that runs like another child.
     #[serde(default, with = "added::ExecTask")]
     pub exec: Option<Box<ExecTarget>>,
+    /// Whether one of its archives, or its image, came into the tree under rules version 8 or later. Only then do nodes
+    /// refuse an archive with a flaw, accept xz, and use the image's stop signal. The cluster fills it in.
+    #[serde(default, with = "added::NewArchives")]
+    pub has_new_archives: bool,
 }
 
 /// A program and its arguments.
@@ -604,6 +608,7 @@ impl ProcessSpec {
             reads_problems: false,
             same_port: false,
             expand_env: false,
+            has_new_archives: false,
             exec: None,
         }
     }

@@ -36,7 +36,9 @@ impl VariableFile {
                 if !is_utf8 && value.contains(char::REPLACEMENT_CHARACTER) {
                     return Err(at_line("is not UTF-8: save the file as UTF-8"));
                 }
-                if let Some(what) = surprise(rest, value).filter(|what| !seen.contains(what)) {
+                if let Some(what) =
+                    surprise(&rest[..rest.len() - after.len()], value).filter(|what| !seen.contains(what))
+                {
                     seen.push(what);
                     file.warnings.push(at_line(what));
                 }
@@ -48,17 +50,23 @@ impl VariableFile {
     }
 }
 
-/// What the author may not expect of the entry at the beginning of `text`, which has this value.
+/// What the author may not expect of the entry with this text and this value.
 fn surprise(text: &str, value: &str) -> Option<&'static str> {
-    match text.split_once('=')?.1.trim_start().chars().next()? {
-        '\'' => None,
-        first if first != '"' && value.ends_with('\\') => {
-            Some("ends in a backslash, which does not continue it: write the value on one line, or in quotes")
+    let (is_continued, has_reference) = match text.split_once('=')?.1.trim_start().chars().next()? {
+        '\'' => return None,
+        '"' => {
+            let unescaped = text.replace("\\\\", "_").replace("\\$", "_");
+            (
+                unescaped.trim_end().replace('\r', "\n").contains("\\\n"),
+                unescaped.contains("${") && value.contains("${"),
+            )
         }
-        _ => value
-            .contains("${")
-            .then_some("has a ${NAME}, which is not expanded: write the value, or use single quotes"),
+        _ => (value.ends_with('\\'), value.contains("${")),
+    };
+    if is_continued {
+        return Some("ends in a backslash, which stays in the value: write the value on one line, or in single quotes");
     }
+    has_reference.then_some("has a ${NAME}, which is not expanded: write the value, or use single quotes")
 }
 
 type Variable = (String, String);
@@ -155,6 +163,13 @@ mod tests {
             ["${X}", "-Xmx1g \\", "prod", "${A}", "${A}"]
         );
         assert_eq!(Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])), ["line 2 end", "line 4 has"]);
+    }
+
+    #[test]
+    fn double_quotes_get_a_warning_for_a_continued_line_but_none_for_an_escape() {
+        let file = VariableFile::parse(b"A=\"\\${X} \\\\\n\"\nB=\"-Xmx1g \\\n-Dmode=prod\"").unwrap();
+        assert_eq!(file.variables[1].1, "-Xmx1g \\\n-Dmode=prod");
+        assert_eq!(Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])), ["line 3 end"]);
     }
 
     #[test]

@@ -19,7 +19,9 @@ use tokio::sync::mpsc;
 use super::effects::is_plain;
 use super::extensions::{Cancellations, Extensions, ReadyLine};
 use super::outcome::Consequence;
+use super::own_key::OWN_KEY;
 use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
+use crate::types::ids;
 use crate::types::mail::MAX_FAILURE;
 use crate::types::mail::effects::Effects;
 
@@ -112,6 +114,8 @@ pub struct Worker {
     /// Set if the handlers can be ended one by one.
     cancellations: Option<Cancellations>,
     timeouts: bool,
+    /// The path of this worker in its tree.
+    pub(super) own_path: Option<ids::Path>,
 }
 
 impl Worker {
@@ -143,6 +147,7 @@ impl Worker {
             progress: mpsc::unbounded_channel(),
             cancellations: None,
             timeouts: false,
+            own_path: env::var("PANDO_PATH").ok().and_then(|path| path.parse().ok()),
         })
     }
 
@@ -241,8 +246,9 @@ impl Worker {
             self.flush().await?;
             for delivery in begun {
                 let id = delivery.message.id.clone();
+                let own_key = delivery.key.clone().and_then(|key| Some((self.own_path.clone()?, key)));
                 let handling = catch_unwind(AssertUnwindSafe(|| handle(delivery))).map_err(Failure::of_panic);
-                working.push(outcome_of(handling).map(|outcome| (id, outcome)));
+                working.push(OWN_KEY.scope(own_key, outcome_of(handling)).map(|outcome| (id, outcome)));
             }
             if self.is_over && working.is_empty() {
                 return Ok(());

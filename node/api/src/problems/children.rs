@@ -11,12 +11,12 @@ use pando_protocol::spec::Shutdown;
 use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::cluster::{DownReason, Member, ProcessPhase, Run, Stage};
+use pando_supervision::mail::main_line;
 use pando_supervision::{EventKind, report};
 
 use super::crashes::CrashTimes;
 use super::facts::Facts;
 use super::jobs;
-use super::letter_errors::main_line;
 
 /// A run hangs in its start if it has no process after this time.
 const START_LIMIT: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Extracts the error of a dead letter from its worker's output, and groups the letters that have the same error.
 
 use pando_protocol::mail::{AttemptEnd, DeathKind};
-use pando_supervision::mail::{Attempt, DeadLetter};
+use pando_supervision::mail::{Attempt, DeadLetter, main_line};
 
 /// A group is decided by this many bytes of an error.
 const COMPARED: usize = 200;
@@ -28,13 +28,6 @@ pub fn error_of_attempt(attempt: &Attempt) -> Option<&str> {
     }
 }
 
-/// Python, Java, Node.js and Rust indent the frames of a trace. The last other line is the error, or a known remark.
-pub fn main_line(text: &str) -> Option<&str> {
-    let is_remark =
-        |line: &str| ["note: ", "Node.js v", "stack backtrace:"].iter().any(|start| line.starts_with(start));
-    text.lines().rev().find(|line| line.starts_with(|first: char| !first.is_whitespace()) && !is_remark(line))
-}
-
 /// Errors that differ only in their numbers form one group. All voters give it the same number.
 pub fn group_of(error: &str) -> u32 {
     let bytes = &error.as_bytes()[..error.len().min(COMPARED)];
@@ -44,17 +37,6 @@ pub fn group_of(error: &str) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_error_is_found_in_the_traces_of_common_languages() {
-        let traces = [
-            "Traceback (most recent call last):\n  File \"a.py\", line 1\n    x()\nBOOM\n\n",
-            "thread 'main' panicked at a.rs:1:1:\nBOOM\nnote: run with `RUST_BACKTRACE=1`",
-            "BOOM\n    at f (a.js:1:1)\n\nNode.js v20.1.0",
-            "BOOM\r\n\tat A.main(A.java:1)",
-        ];
-        assert_eq!(traces.map(main_line), [Some("BOOM"); 4]);
-    }
 
     #[test]
     fn numbers_do_not_split_a_group() {

@@ -25,6 +25,7 @@ use tar::EntryType;
 use self::layer::Layer;
 use self::pax::PaxRecords;
 use self::zstd::ZstdFrames;
+use super::findings::Findings;
 use super::folder::SparingWriter;
 use super::writer::{FolderWriter, below};
 
@@ -42,6 +43,7 @@ const BLOCK: u64 = 512;
 const RECORD: usize = 10_240;
 /// The type of a folder in an incremental archive of GNU tar.
 const DUMPED_FOLDER: u8 = b'D';
+const OTHER_TYPE: &str = "it is not a file, a folder or a link: leave it out";
 
 /// Unpacks archives into one folder. `MAX_BYTES` and `MAX_ENTRIES` limit the total of all these archives.
 pub(super) struct Unpacker {
@@ -52,12 +54,13 @@ pub(super) struct Unpacker {
     layer: Layer,
     bytes: u64,
     entries: u64,
+    pub findings: Findings,
 }
 
 impl Unpacker {
     pub fn new(folder: &Path, kind: PackageKind) -> io::Result<Self> {
-        let writer = FolderWriter::create(folder, kind == PackageKind::Image)?;
-        Ok(Self { writer, kind, layer: Layer::default(), bytes: 0, entries: 0 })
+        let writer = FolderWriter::create(folder)?;
+        Ok(Self { writer, kind, layer: Layer::default(), bytes: 0, entries: 0, findings: Findings::default() })
     }
 
     /// Unpacks an archive, whose format is detected from its first bytes. For a layer, it returns the checksums by
@@ -68,13 +71,22 @@ impl Unpacker {
         file.rewind()?;
         self.layer = Layer::default();
         let mut file = BufReader::with_capacity(256 << 10, file);
-        match format {
+        self.findings.has_xz |= format == ArchiveFormat::Xz;
+        let checksums = match format {
             ArchiveFormat::Gzip => self.tar(&mut MultiGzDecoder::new(file)),
             ArchiveFormat::Xz => self.tar(&mut XzReader::new_mem_limit(file, true, MAX_XZ_MEMORY)),
             ArchiveFormat::Zstd => self.tar(&mut ZstdFrames::new(file)),
             ArchiveFormat::Zip => self.zip(file).map(|()| Vec::new()),
             ArchiveFormat::Tar => self.tar(&mut file),
+        }?;
+        if let Some(folder) = self.writer.lost_folder.take().filter(|_| !self.has_layers()) {
+            self.note_flaw_in(&folder, "it replaces a folder that is not empty: rename one");
         }
+        Ok(checksums)
+    }
+
+    fn note_flaw_in(&mut self, name: &Path, why: &str) {
+        self.findings.note_flaw(in_entry(name, &io::Error::other(why)));
     }
 
     fn has_layers(&self) -> bool {
@@ -91,9 +103,11 @@ impl Unpacker {
         }
         // Only the closing block of zeros shows that no entry is missing. The other kinds have a checksum for that.
         if stream.has_ended && self.kind == PackageKind::Archive {
-            return Err(damaged());
+            self.findings.note_flaw(damaged());
         }
-        self.read_rest(&mut stream)?;
+        if let Err(error) = self.read_rest(&mut stream) {
+            self.findings.note_flaw(error);
+        }
         Ok(stream.checksums())
     }
 
@@ -121,6 +135,9 @@ impl Unpacker {
             kind => kind,
         };
         let records = PaxRecords::of(entry)?;
+        if records.may_have_wrong_name {
+            self.note_flaw_in(name, "its pax header has a line break: pack it with `tar --format=gnu`");
+        }
         let Some(path) = self.admit(records.name.as_deref().unwrap_or(name))? else { return Ok(()) };
         let size = entry.size();
         let target = entry.link_name()?.unwrap_or_default().into_owned();
@@ -141,7 +158,11 @@ impl Unpacker {
             EntryType::Fifo if self.has_layers() => Some(self.writer.pipe(&path)?),
             // runc provides the devices that a container may use.
             EntryType::Char | EntryType::Block if self.has_layers() => return self.writer.remove(&path),
-            _ => return Err(io::Error::other("it is not a file, a folder or a link: leave it out")),
+            _ if self.has_layers() => {
+                self.note_flaw_in(name, OTHER_TYPE);
+                return Ok(());
+            }
+            _ => return Err(io::Error::other(OTHER_TYPE)),
         };
         if self.has_layers() {
             let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
@@ -173,7 +194,7 @@ impl Unpacker {
             let mut write = || {
                 let Some(path) = self.admit(name.as_ref())? else { return Ok(()) };
                 if seen.insert(path.clone(), is_folder).is_some_and(|was_folder| !was_folder || !is_folder) {
-                    return Err(io::Error::other("another entry has the same path: rename one"));
+                    self.note_flaw_in(&path, "another entry has the same path: rename one");
                 }
                 if is_link {
                     let mut target = Vec::new();

@@ -9,13 +9,14 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use pando_node_guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
+use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
 use pando_protocol::package::PackageKind;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use self::formats::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform, own_architecture};
 use super::archive::Unpacker;
+use super::findings::Findings;
 
 /// The most bytes in one of the JSON files of an image.
 const MAX_JSON: u64 = 4 << 20;
@@ -32,26 +33,29 @@ struct ImageFiles {
 }
 
 /// Unpacks an image into `folder`.
-pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<()> {
+pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<Findings> {
     let parts = Parts(folder.join("archive"));
-    Unpacker::new(&parts.0, PackageKind::Archive)?.unpack(archive)?;
+    let mut outer = Unpacker::new(&parts.0, PackageKind::Archive)?;
+    outer.unpack(archive)?;
+    let mut root = Unpacker::new(&folder.join(CONTENT_FOLDER), PackageKind::Image)?;
+    root.findings = outer.findings;
     let files = parts.only_image()?;
     let config: ImageConfiguration = parts.json(&files.config)?;
     let checksums = config.rootfs.and_then(|layers| layers.diff_ids).unwrap_or_default();
     if !checksums.is_empty() && checksums.len() != files.layers.len() {
         let (found, stated) = (files.layers.len(), checksums.len());
-        return Err(io::Error::other(format!("it has {found} layers instead of {stated}: save the image again")));
+        root.findings.note_flaw(format!("it has {found} layers instead of {stated}: save the image again"));
     }
-    let mut root = Unpacker::new(&folder.join(CONTENT_FOLDER), PackageKind::Image)?;
     for (number, layer) in files.layers.iter().enumerate() {
         let found = root.unpack(parts.open(layer)?)?;
         if checksums.get(number).is_some_and(|stated| found.iter().all(|one| *stated != format!("sha256:{one}"))) {
-            return Err(io::Error::other(format!("its layer {layer:?} has a wrong checksum: save the image again")));
+            root.findings.note_flaw(format!("its layer {layer:?} has a wrong checksum: save the image again"));
         }
     }
-    let settings = ImageSettings::try_from(config.config.unwrap_or_default())?;
+    let settings = config.config.unwrap_or_default().resolve(&mut root.findings);
     fs::write(folder.join(SETTINGS_FILE), serde_json::to_vec(&settings)?)?;
-    fs::remove_dir_all(&parts.0)
+    fs::remove_dir_all(&parts.0)?;
+    Ok(root.findings)
 }
 
 /// An image that an archive lists. Its files may be absent if it is for another platform.

@@ -13,6 +13,7 @@ use pando_protocol::spec::ProcessSpec;
 
 use super::awaited::AwaitedFile;
 use super::conflicts::PlannedPaths;
+use super::findings::Findings;
 use super::folder_turns::StepLength;
 use super::release::Release;
 use super::unpacked::{self, unpacked_folder};
@@ -95,9 +96,17 @@ impl NodeFiles {
         self.in_folder(child, if are_installed { StepLength::Short } else { StepLength::Long }, update).await
     }
 
+    /// Makes sure that an archive or image is unpacked, and that this spec may use it.
+    async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
+        self.unpack_once(package, spec).await?;
+        let folder = unpacked_folder(&self.data, package);
+        let findings = DiskThreads::Bulk.run(move || Findings::load(&folder)).await.map_err(cannot_read)?;
+        findings.admit(spec).map_err(|error| format!("cannot unpack {:?}: {error}", name_of(package)))
+    }
+
     /// Fetches and unpacks an archive or image, unless this node has done so already. Concurrent calls for the same one
     /// share the work.
-    async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
+    async fn unpack_once(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
         let files = self.clone();
         let package = package.clone();
         let spec = spec.clone();

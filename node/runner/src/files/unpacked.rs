@@ -23,7 +23,7 @@ use super::image;
 /// An unpacked archive or image that was not used for this long is deleted when the next one is unpacked.
 pub(super) const UNUSED: Duration = Duration::from_secs(60 * 60);
 /// Part of each folder's name. Raise it if unpacking gives another result, so that an upgraded node unpacks again.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default());
 
@@ -58,9 +58,10 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     let held = hold(&partial)?;
     let unpacked = match kind {
         PackageKind::Files | PackageKind::Archive => Unpacker::new(&partial.join(CONTENT_FOLDER), kind)
-            .and_then(|mut unpacker| unpacker.unpack(archive).map(drop)),
+            .and_then(|mut unpacker| unpacker.unpack(archive).map(|_| unpacker.findings)),
         PackageKind::Image => image::unpack(archive, &partial),
     };
+    let unpacked = unpacked.and_then(|findings| findings.save(&partial));
     _ = held.set_modified(SystemTime::now());
     unpacked.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| _ = fs::remove_dir_all(&partial))
 }

@@ -29,8 +29,10 @@ pub(super) struct FolderWriter {
     root: File,
     /// The folder that was opened last. Most entries are in the same folder as the previous entry.
     last: Option<(PathBuf, OwnedFd)>,
-    /// Whether a file may replace a folder that is not empty. Only the layers of an image may do that.
+    /// Whether a file may replace a folder that is not empty. It may not in the folder of a child.
     replaces_folders: bool,
+    /// The last folder that was removed with its content.
+    pub lost_folder: Option<PathBuf>,
 }
 
 /// Turns a name from an archive into a relative path. A leading slash is dropped, as tar does.
@@ -46,14 +48,14 @@ pub(super) fn below(name: &Path) -> io::Result<PathBuf> {
 
 impl FolderWriter {
     /// Creates a folder that only the node uses.
-    pub fn create(root: &Path, replaces_folders: bool) -> io::Result<Self> {
+    pub fn create(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        Ok(Self { root: File::open(root)?, last: None, replaces_folders })
+        Ok(Self { root: File::open(root)?, last: None, replaces_folders: true, lost_folder: None })
     }
 
     /// Writes into the own folder of a child.
     pub fn of_child(root: OwnedFd) -> Self {
-        Self { root: root.into(), last: None, replaces_folders: false }
+        Self { root: root.into(), last: None, replaces_folders: false, lost_folder: None }
     }
 
     /// Makes a folder unless it is there, and opens it.
@@ -145,12 +147,21 @@ impl FolderWriter {
     /// Removes an entry if it is there.
     pub fn remove(&mut self, path: &Path) -> io::Result<()> {
         let replaces_folders = self.replaces_folders;
+        let mut had_content = false;
         let removed =
             self.parent(path, false).and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
-                Err(Errno::ISDIR) if replaces_folders => fs::remove_dir_all(pinned(above).join(name)),
-                Err(Errno::ISDIR) => Ok(unlinkat(above, name, AtFlags::REMOVEDIR)?),
+                Err(Errno::ISDIR) => match unlinkat(above, name, AtFlags::REMOVEDIR) {
+                    Err(Errno::NOTEMPTY | Errno::EXIST) if replaces_folders => {
+                        had_content = true;
+                        fs::remove_dir_all(pinned(above).join(name))
+                    }
+                    other => Ok(other?),
+                },
                 other => Ok(other?),
             });
+        if had_content {
+            self.lost_folder = Some(path.into());
+        }
         removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
     }
 

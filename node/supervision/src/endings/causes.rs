@@ -8,7 +8,7 @@ use pando_protocol::live::MemorySize;
 use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::state::cluster::{Cluster, Hold, Run, StopReason};
-use crate::state::history::OVER_MEMORY;
+use crate::state::history::{OVER_MEMORY, UNSTARTED};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::versions::{RULES_4, RULES_8};
@@ -117,7 +117,7 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
     let exit = match over {
         RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
         RunEnd::NeverStarted => {
-            return (CauseClass::Stopped, format!("{} before it started", stopped.unwrap_or("stopped")));
+            return (CauseClass::Stopped, format!("{} {UNSTARTED}", stopped.unwrap_or("stopped")));
         }
         RunEnd::Stopped { .. } => return (CauseClass::Stopped, stopped.unwrap_or("stopped").into()),
         RunEnd::Exited { exit, .. } => exit,

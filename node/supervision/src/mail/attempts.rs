@@ -163,19 +163,22 @@ impl Mail<'_> {
 /// The most bytes of an error that a list or the reason of a dead letter quotes.
 const ERROR_LINE: usize = 200;
 
+/// Python, Java, Node.js and Rust indent the frames of a trace. The last other line is the error, or a known remark.
+pub fn main_line(text: &str) -> Option<&str> {
+    let is_remark =
+        |line: &str| ["note: ", "Node.js v", "stack backtrace:"].iter().any(|start| line.starts_with(start));
+    text.lines().rev().find(|line| line.starts_with(|first: char| !first.is_whitespace()) && !is_remark(line))
+}
+
 impl Attempt {
     /// The first line of the error. For a Python traceback or a command's output, it is the last line that is not
     /// indented.
     pub(crate) fn error_line(&self) -> &str {
-        let mut lines = self.why.trim().lines();
-        let first = lines.next().unwrap_or_default().trim_end();
+        let first = self.why.trim().lines().next().unwrap_or_default().trim_end();
         let is_output = first.ends_with("(most recent call last):")
             || first.starts_with("exit code ")
             || first.starts_with("signal ");
-        let is_remark = |line: &str| {
-            line.is_empty() || [" ", "\t", "note: ", "Node.js v"].iter().any(|start| line.starts_with(start))
-        };
-        let line = lines.rfind(|line| is_output && !is_remark(line)).unwrap_or(first);
+        let line = main_line(self.why.trim()).filter(|_| is_output).unwrap_or(first);
         &line[..line.floor_char_boundary(ERROR_LINE)]
     }
 }
@@ -217,5 +220,21 @@ impl FailureRecord {
         let least = self.attempts[dispensable].iter().position(|kept| kept.payer == Payer::Nobody);
         self.attempts.remove(first + least.unwrap_or(0));
         self.left_out += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_is_found_in_the_traces_of_common_languages() {
+        let traces = [
+            "Traceback (most recent call last):\n  File \"a.py\", line 1\n    x()\nBOOM\n\n",
+            "thread 'main' panicked at a.rs:1:1:\nBOOM\nnote: run with `RUST_BACKTRACE=1`",
+            "BOOM\n    at f (a.js:1:1)\n\nNode.js v20.1.0",
+            "BOOM\r\n\tat A.main(A.java:1)",
+        ];
+        assert_eq!(traces.map(main_line), [Some("BOOM"); 4]);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_protocol::cause::{Cause, CauseClass, ExitHow};
+use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
@@ -12,6 +12,7 @@ use pando_protocol::spec::{Pool, TreeSpec, Work};
 
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Home, HomeFolder, Process, Run, Stage, Tie};
+use crate::state::history::never_ran;
 use crate::state::intensity::pseudo_random;
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::subtree::{entries_within, name_below};
@@ -167,10 +168,10 @@ pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c Nod
     if let Some(run) = run.filter(|run| run.stage != Stage::Assigned) {
         return Some(&run.node);
     }
-    let never_ran =
-        |cause: &Cause| cause.class == CauseClass::StartFailed || cause.message.contains("before it started");
-    let mut endings = cluster.member(path)?.history.iter().rev().filter_map(|entry| entry.cause.innermost());
-    endings.find(|cause| !never_ran(cause)).and_then(|cause| cause.node.as_ref()).or(run.map(|run| &run.node))
+    let endings = cluster.member(path)?.history.iter().filter_map(|entry| entry.cause.innermost());
+    // The end of a cut-off copy may be recorded after that of its replacement.
+    let newest = endings.filter(|cause| !never_ran(cause)).max_by_key(|cause| cause.incarnation);
+    newest.and_then(|cause| cause.node.as_ref()).or(run.map(|run| &run.node))
 }
 
 /// During a rolling update, a child stays if either its old or its new spec says so.

@@ -15,6 +15,8 @@ pub const HISTORY_KEPT: usize = 100;
 /// merge such a kill with an ordinary SIGKILL. The text is part of the stored format, because the released type `Cause`
 /// cannot gain a field.
 pub(crate) const OVER_MEMORY: &str = "out of memory";
+/// The end of a cause's message if the run was stopped before it had a process. It is part of the stored format too.
+pub(crate) const UNSTARTED: &str = "before it started";
 
 impl Transition<'_> {
     /// Records the end of a run in the member's history, with what was charged and decided.
@@ -58,6 +60,11 @@ impl Transition<'_> {
             }
         }
     }
+}
+
+/// Whether the run with this cause has certainly had no process.
+pub(crate) fn never_ran(cause: &Cause) -> bool {
+    cause.class == CauseClass::StartFailed || (cause.class == CauseClass::Stopped && cause.message.ends_with(UNSTARTED))
 }
 
 /// The history entry for a single run that ended at the wall-clock time `at`.

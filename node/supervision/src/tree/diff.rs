@@ -384,6 +384,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         reads_problems,
         same_port,
         expand_env,
+        has_new_archives: _,
         exec,
         job,
         sends_to,

@@ -6,6 +6,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, ProcessSpec, TreeSpec, Work};
 
+use crate::placement::homes::last_node;
 use crate::state::cluster::{Cluster, Process};
 use crate::state::event_facts::EventFacts;
 use crate::state::queries::free;
@@ -59,14 +60,10 @@ fn worker_of(cluster: &Cluster, path: &Path) -> Option<Path> {
 
 /// The node that has the child's folder, if it can take a task now.
 fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, String> {
-    let history =
-        cluster.member(path).filter(|_| !child.spec.is_transitory()).into_iter().flat_map(|member| &member.history);
-    let last = history.filter_map(|entry| entry.cause.innermost()).max_by_key(|ending| ending.incarnation);
-    let name = cluster
-        .run(path)
-        .map(|run| &run.node)
-        .or(child.home.as_ref().map(|home| &home.node))
-        .or_else(|| last?.node.as_ref());
+    // If every start has failed, the last one may still have left a folder to look at.
+    let last_tried = || cluster.member(path)?.last_cause()?.innermost()?.node.as_ref();
+    let last = last_node(cluster, path).or_else(last_tried).filter(|_| !child.spec.is_transitory());
+    let name = cluster.run(path).map(|run| &run.node).or(child.home.as_ref().map(|home| &home.node)).or(last);
     let name = name.ok_or("has no folder on any node: start it first")?;
     let obstacle = match cluster.nodes.get(name).filter(|node| node.current.is_some()) {
         None => "is down: try again when it is back",
@@ -85,6 +82,7 @@ fn copy_settings(path: &Path, child: &ProcessSpec, task: &mut ProcessSpec) {
     task.variable_files = child.variable_files.clone();
     (task.cwd, task.run_as, task.umask) = (child.cwd.clone(), child.run_as.clone(), child.umask);
     (task.image, task.download_headers) = (child.image.clone(), child.download_headers.clone());
+    task.has_new_archives = child.has_new_archives;
     if let Some(image) = &mut task.image {
         (image.args, image.stops_with_sigterm) = (None, true);
     }

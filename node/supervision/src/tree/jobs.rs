@@ -185,9 +185,11 @@ fn job_kind(spec: &ProcessSpec) -> Option<bool> {
 /// Whether a job that has succeeded with the `old` spec has to run again for the `new` one, for example because its
 /// command or files have changed. This is false if the new spec is a cron job, which waits for its next scheduled time.
 pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
+    let [old_image, new_image] =
+        [old, new].map(|spec| spec.image.as_ref().map(|image| (&image.archive, &image.mounts, &image.args)));
     let is_same = (&old.command, &old.env, &old.env_files, &old.cwd, &old.files)
         == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files)
-        && (&old.packages, &old.image, &old.variable_files) == (&new.packages, &new.image, &new.variable_files);
+        && (&old.packages, old_image, &old.variable_files) == (&new.packages, new_image, &new.variable_files);
     new.cron().is_none() && (old.cron().is_some() || !is_same)
 }
 

@@ -193,6 +193,7 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         reads_problems,
         same_port,
         expand_env,
+        has_new_archives: _,
         exec: _,
         max_node_losses,
         job,

@@ -19,6 +19,7 @@ use crate::types::ids::Path;
 use crate::types::mail::{NewMessage, Payload};
 use crate::types::problem::Problem;
 use crate::types::schedule::SendTime;
+use crate::worker::own_key::refuse_own_key;
 
 /// A client with which a child sends messages and waits for replies, through the node on which it runs.
 ///
@@ -118,13 +119,17 @@ impl NodeClient {
 
     /// Sends a message and waits for its reply. `wait` is a `Duration`, or [`AskOptions`]. The result is `None` if the
     /// worker handled the message without giving a reply.
+    ///
+    /// In a handler, an ask of its own key is refused. Let `wait` end before the `handling_timeout`.
     pub async fn ask(
         &self,
         to: &str,
         message: NewMessage,
         wait: impl Into<AskOptions>,
     ) -> Result<Option<Payload>, SendError> {
-        match self.call(Request::Ask { to: path(to)?, message, options: wait.into() }).await? {
+        let to = path(to)?;
+        refuse_own_key(&to, &message)?;
+        match self.call(Request::Ask { to, message, options: wait.into() }).await? {
             Response::Reply { reply, .. } => Ok(reply),
             _ => Err(mismatch()),
         }

@@ -1,12 +1,12 @@
 //! The page of one message or dead letter, with its attempts.
 
 use maud::{Markup, html};
-use pando_node_api::problems::letter_errors::main_line;
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, safe_text};
+use pando_supervision::mail::main_line;
 use pando_supervision::mail::report;
 
 use super::{PageContent, PageVisit, keys, scheduled};

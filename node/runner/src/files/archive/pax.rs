@@ -16,6 +16,8 @@ const NAME_FIELD: usize = 100;
 pub(super) struct PaxRecords {
     /// The true name of a sparse file.
     pub name: Option<PathBuf>,
+    /// Whether the record with the name may be lost.
+    pub may_have_wrong_name: bool,
     /// The size of a sparse file with its holes. It is `None` for other entries.
     pub sparse_size: Option<u64>,
     /// The offset and the length of each part that has data, in turn.
@@ -45,9 +47,7 @@ impl PaxRecords {
         }
         // The library drops a record with a line break. That does no harm unless it then uses a wrong name.
         let lacks_name = found.sparse_size.is_some() && found.name.is_none();
-        if has_line_break && (lacks_name || may_have_cut_name(entry)) {
-            return Err(io::Error::other("its pax header has a line break: pack it with `tar --format=gnu`"));
-        }
+        found.may_have_wrong_name = has_line_break && (lacks_name || may_have_cut_name(entry));
         Ok(found)
     }
 

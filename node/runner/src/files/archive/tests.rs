@@ -26,7 +26,8 @@ pub(in crate::files) fn tar(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
 fn unpack(unpacker: &mut Unpacker, archive: &[u8]) -> io::Result<()> {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(archive).unwrap();
-    unpacker.unpack(file).map(drop)
+    unpacker.unpack(file)?;
+    unpacker.findings.flaw.take().map_or(Ok(()), |flaw| Err(io::Error::other(flaw)))
 }
 
 fn unpacked(kind: PackageKind, archives: &[&[u8]]) -> io::Result<tempfile::TempDir> {

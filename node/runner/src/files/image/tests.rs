@@ -1,3 +1,4 @@
+use pando_node_guard::container::ImageSettings;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -49,8 +50,7 @@ fn unpack_for(architecture: &str, config: &Value) -> io::Result<TempDir> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("image.tar");
     fs::write(&file, archive)?;
-    unpack(File::open(file)?, folder.path())?;
-    Ok(folder)
+    unpack(File::open(file)?, folder.path())?.flaw.map_or(Ok(folder), |flaw| Err(io::Error::other(flaw)))
 }
 
 #[test]
