@@ -12,6 +12,7 @@ use clap::Args;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::{Client, ClientError, Items};
 use pando_protocol::disk::DiskUsage;
+use pando_protocol::handover::{HandoverStatus, HandoverStep};
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::job::JobRow;
 use pando_protocol::message::{
@@ -188,6 +189,15 @@ impl Connection {
         }
     }
 
+    /// The lease that a new session gets. An older node does not show it.
+    pub async fn lease(&self) -> Result<Option<Duration>, Failure> {
+        let take = |found| if let Found::Lease(lease) = found { Some(lease) } else { None };
+        match self.read(Query::Lease, Freshness::Stale, take).await {
+            Err(failure) if is_too_old(&failure) => Ok(None),
+            read => Ok(Some(read?.value)),
+        }
+    }
+
     /// The troubles that the answering voter knows of. An older node knows of none.
     pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
         let take = |found| if let Found::Troubles(troubles) = found { Some(troubles) } else { None };
@@ -335,6 +345,14 @@ impl Connection {
         }
     }
 
+    /// Checks, begins or watches the upgrade of a node in place.
+    pub async fn handover(&self, node: &NodeName, step: HandoverStep) -> Result<HandoverStatus, Failure> {
+        match self.client.call(Call::Handover { node: node.clone(), step }, CALL_LIMIT).await? {
+            Reply::Handover(status) => Ok(*status),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Sends a signal to the process that runs at a path.
     pub async fn kill(&self, path: Path, signal: Signal) -> Result<Killed, Failure> {
         self.signal(Call::Kill { path, signal }).await
@@ -407,7 +425,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Found { .. } => "data",
         Reply::Files(_) => "a request about files",
         Reply::Killed { .. } => "a signal",
-        Reply::Installed(_) => "an upgrade",
+        Reply::Handover(_) | Reply::Installed(_) => "an upgrade",
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
         Reply::Task(_) => "a request about the streams of a task",

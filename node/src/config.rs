@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
+use pando_node_consensus::sessions::LeaseGrowth;
 use pando_node_frontends::http::HttpsConfig;
 use pando_node_telemetry::traces::Collector;
 use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
@@ -122,7 +123,7 @@ struct TimeArguments {
     /// Time between two lease renewals (beats) of a session, in milliseconds
     #[arg(long, env = "PANDO_NODE_BEAT", value_name = "MS", value_parser = values::milliseconds)]
     beat: Option<u64>,
-    /// How long children keep running without contact to the cluster, in milliseconds
+    /// How long children keep running without contact to the cluster, in milliseconds [default: grows with the cluster]
     #[arg(long, env = "PANDO_NODE_LEASE", value_name = "MS", value_parser = values::milliseconds)]
     lease: Option<u64>,
 }
@@ -221,6 +222,8 @@ pub struct Config {
     pub rules: u32,
     /// The version above which it lets no leader raise the rules.
     pub hold_rules: Option<u32>,
+    /// How the lease grows with the cluster. It is `None` if the operator has set the lease or the beat.
+    pub lease_growth: Option<LeaseGrowth>,
 }
 
 impl Config {
@@ -351,6 +354,7 @@ impl Arguments {
             key: https_key.unwrap_or_else(|| identity.join(KEY_FILE)),
         });
         let network = times.network;
+        let may_grow = times.lease.is_none() && times.beat.is_none();
         let times = times.check()?;
         Ok(Config {
             name,
@@ -375,6 +379,7 @@ impl Arguments {
             exit_with_stdin,
             network,
             times,
+            lease_growth: may_grow.then(|| LeaseGrowth::for_beat(times.beat)),
         })
     }
 }
@@ -438,6 +443,7 @@ mod tests {
     fn a_profile_sets_the_times_and_each_can_be_set_alone() {
         let config = parse(&[THREE[0], THREE[1], "--lease", "4000"]).unwrap();
         assert_eq!(config.times, Times { lease: Duration::from_secs(4), ..Times::of(NetworkProfile::Lan) });
+        assert!(config.lease_growth.is_none() && parse(&[THREE[0], THREE[1]]).unwrap().lease_growth.is_some());
         assert_eq!(config.voters.len(), 3);
     }
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use pando_node_api::local::LocalChildren;
-use pando_node_api::program_switch::AfterShutdown;
 use pando_node_api::read_queue::ReadQueue;
 use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
@@ -20,23 +20,26 @@ use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, forward_beat};
 use pando_node_consensus::stalled_leader;
 use pando_node_frontends::http;
-use pando_node_frontends::services::{self, DnsSockets, ServiceSetup};
+use pando_node_frontends::services::{self, DnsSockets, ServiceHandover, ServiceSetup};
 use pando_node_frontends::web::Dashboard;
 use pando_node_guard::GuardLock;
 use pando_node_host::deadline::until_stopped;
+use pando_node_host::handover::InheritedDescriptors;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::{liveness, server};
-use pando_node_runner::children::{ChildOptions, ChildProcesses};
+use pando_node_runner::children::{ChildOptions, ChildProcesses, SavedChildren};
 use pando_node_runner::voters::{OwnVoter, connect};
-use pando_node_runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
+use pando_node_runner::{ChildEvent, Facts, Feeds, HandoverControl, LeaseTimes, Runner, RunnerHandle};
 use pando_protocol::session::NodeRole;
 use rand::Rng;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::obituary::{keep_guard_updated, obituary_limit, obituary_recipients};
+pub use self::shutdown::NodeEnd;
 use crate::config::Config;
+use crate::handover::{Inheritance, InheritedSockets, LastingSockets};
 use crate::host::{Host, Linux};
 use crate::resources::{FolderClaim, Resources};
 use crate::stream_router::{StreamHandlers, StreamRouter};
@@ -55,8 +58,8 @@ type SessionService = (Control, LeaseTaskHandle);
 /// Runs a node until it is asked to shut down, or cannot continue.
 ///
 /// After an error the process must exit, and the guard then kills the remaining children.
-pub async fn run(config: Config) -> Result<AfterShutdown> {
-    StartedNode::start(config, Arc::new(Linux)).await?.run().await
+pub async fn run(config: Config, inheritance: Option<Inheritance>) -> Result<NodeEnd> {
+    StartedNode::start(config, Arc::new(Linux), inheritance).await?.run().await
 }
 
 /// A node that answers requests, but does not run children yet.
@@ -66,21 +69,34 @@ pub struct StartedNode {
     voter: Option<ControlPlane>,
     freshness: Option<FreshnessTracker>,
     runner: RunnerParts,
+    sockets: LastingSockets,
+    /// After a handover, the node has listened for signals from its start, because it has children to stop.
+    early_signals: Option<BoxStream<'static, &'static str>>,
     tasks: JoinSet<()>,
 }
 
 impl StartedNode {
     /// Starts all parts of a node.
-    pub fn start(config: Config, host: Arc<dyn Host>) -> BoxFuture<'static, Result<Self>> {
-        Self::start_parts(config, host).boxed()
+    pub fn start(
+        config: Config,
+        host: Arc<dyn Host>,
+        inheritance: Option<Inheritance>,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Self::start_parts(config, host, inheritance).boxed()
     }
 
-    async fn start_parts(config: Config, host: Arc<dyn Host>) -> Result<Self> {
+    async fn start_parts(config: Config, host: Arc<dyn Host>, mut inheritance: Option<Inheritance>) -> Result<Self> {
+        let (mut early_signals, mut inherited) = (None, InheritedSockets::default());
+        if let Some(inheritance) = &mut inheritance {
+            let missed = stream::iter(inheritance.record.must_stop.then_some("a request during the handover"));
+            early_signals = Some(missed.chain(host.stop_signals().context("cannot listen for signals")?).boxed());
+            inherited = inheritance.take_sockets().context("cannot take over the sockets")?;
+        }
         let mut tasks = JoinSet::new();
-        let (resources, claim) = Resources::open(config, host, &mut tasks).await?;
+        let (resources, claim) = Resources::open(config, host, inheritance.as_mut(), &mut tasks).await?;
         let Resources { config, credentials, stop, .. } = &resources;
         let (tcp, web) = crate::resources::listen(config, &resources.cluster).await?;
-        let dns = config.dns.map(DnsSockets::open).transpose()?;
+        let dns = config.dns.map(|address| inherited.dns.map_or_else(|| DnsSockets::open(address), Ok)).transpose()?;
         let voter = match config.takes_part() {
             true => Some(ControlPlane::start(&resources).await?),
             false => None,
@@ -99,10 +115,12 @@ impl StartedNode {
             tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
         // Simulated children have no processes that could connect.
-        let node_socket = pando_node_host::simulated::simulator().is_none().then(NodeSocket::open).transpose();
+        let open = || inherited.node_socket.map_or_else(NodeSocket::open, Ok);
+        let node_socket = pando_node_host::simulated::simulator().is_none().then(open).transpose();
         let node_socket = node_socket.context("cannot open the socket through which children send")?;
         let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
-        let runner = RunnerParts::start(claim, sessions.clone(), socket_name, &resources, &mut tasks).await?;
+        let runner =
+            RunnerParts::start(claim, inheritance, sessions.clone(), socket_name, &resources, &mut tasks).await?;
         tasks.spawn(checks::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),
@@ -114,11 +132,23 @@ impl StartedNode {
         tasks.spawn(until_stopped(stop, report));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         tasks.spawn_on(
-            services::serve(service_setup(&resources, &api), dialled, stop.clone()).boxed(),
+            services::serve(service_setup(&resources, &api, inherited.services.clone()), dialled, stop.clone()).boxed(),
             &Pool::Work.handle(),
         );
+        tasks.spawn_on(until_stopped(stop, api.clone().run_handovers()), &Pool::Work.handle());
+        let (return_socket, returned_socket) = oneshot::channel();
+        let sockets = LastingSockets {
+            services: inherited.services,
+            dns: dns.as_ref().map(DnsSockets::try_clone).transpose()?,
+            pause_node_socket: CancellationToken::new(),
+            node_socket: returned_socket,
+        };
         if let Some(socket) = node_socket {
-            tasks.spawn_on(until_stopped(stop, socket.serve(api.clone())), &Pool::Work.handle());
+            let serving = socket.serve(api.clone(), sockets.pause_node_socket.clone());
+            tasks.spawn_on(
+                until_stopped(stop, serving.map(|socket| _ = return_socket.send(socket))),
+                &Pool::Work.handle(),
+            );
         }
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
@@ -135,7 +165,12 @@ impl StartedNode {
         if let Some(web) = web {
             serve_http(web, api, dashboard, &resources, &mut tasks);
         }
-        Ok(Self { resources, voter, freshness, runner, tasks })
+        Ok(Self { resources, voter, freshness, runner, sockets, early_signals, tasks })
+    }
+
+    /// Begins a handover, and shows its progress.
+    pub fn handover(&self) -> HandoverControl {
+        self.runner.handle.handover.clone()
     }
 
     /// The handle to the replicated state. An agent has none.
@@ -152,7 +187,8 @@ fn serve_sessions(
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
     let Resources { config, stop, .. } = resources;
-    let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
+    let (lease_task, handle) =
+        LeaseTask::new(control.clone(), config.times.lease, config.lease_growth, died, stop.clone());
     tasks.spawn(lease_task.run().boxed());
     let hand_over = stalled_leader::watch(
         control.clone(),
@@ -240,7 +276,7 @@ fn serve_api(
     (api, dashboard)
 }
 
-fn service_setup(resources: &Resources, api: &Api) -> ServiceSetup {
+fn service_setup(resources: &Resources, api: &Api, handover: ServiceHandover) -> ServiceSetup {
     ServiceSetup {
         own: resources.config.name.clone(),
         advertise: resources.config.advertise.clone(),
@@ -252,6 +288,7 @@ fn service_setup(resources: &Resources, api: &Api) -> ServiceSetup {
         counts: resources.service_counts.clone(),
         dial: resources.tuning.dial,
         memory: resources.memory.reading().usable,
+        handover,
     }
 }
 
@@ -287,11 +324,14 @@ struct RunnerParts {
     feeds: Feeds,
     children: ChildProcesses,
     links: JoinSet<()>,
+    /// The mark of the processes of children.
+    mark: String,
 }
 
 impl RunnerParts {
     async fn start(
         claim: FolderClaim,
+        inheritance: Option<Inheritance>,
         sessions: Option<SessionService>,
         node_socket: Option<String>,
         resources: &Resources,
@@ -299,7 +339,10 @@ impl RunnerParts {
     ) -> Result<Self> {
         let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
-        let (children, events) = launch_children(resources, lock, mark, node_socket).await?;
+        let split =
+            |Inheritance { record, descriptors, failure }| ((record.children, descriptors), (record.session, failure));
+        let (handed_over, session) = inheritance.map(split).unzip();
+        let (children, events) = launch_children(resources, lock, mark.clone(), node_socket, handed_over).await?;
         let telling = keep_guard_updated(
             children.clone(),
             config.name.clone(),
@@ -323,15 +366,20 @@ impl RunnerParts {
         let (voters, voter_events, links) =
             connect(own_voter, &resources.build, peers, directory, &resources.troubles.detours, tuning.dial, stop);
         let voters = voters.with_window(resources.memory.for_deliveries());
-        let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
-        let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
+        let pace =
+            LeaseTimes { beat: config.times.beat, lease: config.times.lease, may_grow: config.lease_growth.is_some() };
+        let (mut runner, handle) =
+            Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
+        if let Some((session, failure)) = session {
+            runner.resume(session, failure);
+        }
         let feeds = Feeds {
             voter_events,
             children: events,
             stop_requested: CancellationToken::new(),
             stop: CancellationToken::new(),
         };
-        Ok(Self { runner, handle, feeds, children, links })
+        Ok(Self { runner, handle, feeds, children, links, mark })
     }
 }
 
@@ -340,6 +388,7 @@ async fn launch_children(
     lock: GuardLock,
     mark: String,
     node_socket: Option<String>,
+    handed_over: Option<(SavedChildren, InheritedDescriptors)>,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let Resources { config, directory, disk, traces, files, .. } = resources;
     // runc accepts only absolute paths without links.
@@ -350,6 +399,7 @@ async fn launch_children(
     options.voters = obituary_recipients(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);
     options.node_socket = node_socket;
+    options.handed_over = handed_over;
     options.traces = traces.clone();
     options.files = files.clone();
     options.disk = disk.clone();

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pando_node_guard::messages::{
-    Configuration, FromGuard, MESSAGE_LIMIT, Outlives, RunId, StartOrder, ToGuard, VoterAddress,
+    Configuration, FromGuard, MESSAGE_LIMIT, Outlives, Renewal, RunId, StartOrder, ToGuard, VoterAddress,
 };
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
@@ -63,7 +63,10 @@ fn a_node_that_hangs_loses_its_children_at_the_kill_time() {
     guard.start(1, "setsid sleep 600 & sleep 600");
     // An older kill time cannot be taken back, so this session gets a successor.
     let session = SessionId(8);
-    guard.say(&ToGuard::Renew { session, kill_at: BootTime::now().plus(Duration::from_secs(3)) }, Vec::new());
+    guard.say(
+        &ToGuard::Renew { session, renewal: Renewal::lasting(BootTime::now(), Duration::from_secs(3)) },
+        Vec::new(),
+    );
     guard.session = session;
     guard.start(2, "setsid sleep 600 & sleep 600");
     guard.say(&ToGuard::EndSession { session: SessionId(7) }, Vec::new());
@@ -109,7 +112,10 @@ impl Guard {
         self.say(&ToGuard::Configure(configuration), vec![lock.share().expect("a copy")]);
         assert_eq!(self.hear(), FromGuard::Configured);
         let kill_at = BootTime::now().plus(Duration::from_secs(600));
-        self.say(&ToGuard::Renew { session: self.session, kill_at }, Vec::new());
+        self.say(
+            &ToGuard::Renew { session: self.session, renewal: Renewal::lasting(kill_at, Duration::ZERO) },
+            Vec::new(),
+        );
         assert_eq!(self.hear(), FromGuard::Renewed { session: self.session, kill_at });
     }
 

@@ -11,7 +11,7 @@ use std::process::Command as StdCommand;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pando_node_guard::messages::FromGuard;
+use pando_node_guard::messages::{FromGuard, Renewal};
 use pando_node_guard::{BootTime, GuardLock, find_marked, mark};
 use pando_node_runner::children::{ChildOptions, ChildProcesses};
 use pando_node_runner::{ChildEvent, ChildOrder, Processes, RunStart, logs};
@@ -235,14 +235,14 @@ async fn at_its_kill_time_a_session_dies_for_good() {
     let kill_at = BootTime::now();
     // A renewal takes nothing back, so the session needs a kill time of its own from the start.
     let session = SessionId(2);
-    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(Duration::from_secs(3))));
+    node.children.order(ChildOrder::Renew(session, Renewal::lasting(BootTime::now(), Duration::from_secs(3))));
     node.start_under(session, 2, &sh("setsid sleep 600 & sleep 600"));
     node.pid_of(2).await;
     node.wait_for("the fence", |event| *event == ChildEvent::Guard(FromGuard::Fenced { session })).await;
     assert!(BootTime::now().since(kill_at) >= Duration::from_secs(3));
     assert_eq!(node.exit_of(2).await.how, ExitHow::Signal(Signal::KILL));
     node.wait_for("the end", |event| *event == ChildEvent::Guard(FromGuard::Gone { session })).await;
-    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(LIMIT)));
+    node.children.order(ChildOrder::Renew(session, Renewal::lasting(BootTime::now(), LIMIT)));
     node.start_under(session, 3, &sh("sleep 600"));
     node.wait_for("the refusal", |event| {
         matches!(event, ChildEvent::Observed(Observation::NeverStarted { incarnation: Incarnation(3), .. }))
@@ -617,7 +617,7 @@ impl Node {
         let mut options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), mark.clone(), lock).unwrap();
         options.program = PROGRAM.into();
         let (children, events) = ChildProcesses::launch(options).await.unwrap();
-        children.order(ChildOrder::Renew(SESSION, BootTime::now().plus(Duration::from_secs(600))));
+        children.order(ChildOrder::Renew(SESSION, Renewal::lasting(BootTime::now(), Duration::from_secs(600))));
         Self { data, mark, children, events }
     }
 

@@ -9,7 +9,7 @@ use pando_node_consensus::control::{Control, members_of};
 
 use crate::books::Books;
 use crate::machine::Machine;
-use crate::surroundings::{scaled, shared, violate};
+use crate::surroundings::{scaled, shared, violate, with_lease};
 
 /// The faults of this many milliseconds count for an interruption.
 const WINDOW_MS: u64 = 5_000;
@@ -117,8 +117,8 @@ impl Availability {
             let is_served = |index: usize| {
                 let helps = |voter: usize| if is_leader_well { reaches(voter, self.leader) } else { can_win(voter) };
                 let has_way = |voter: &usize| reaches(index, *voter) && helps(*voter);
-                let seeks_detour =
-                    is_leader_well && (1..DETOUR_MS * shared.scale).contains(&(shared.now - self.direct_at[index]));
+                let seeks_detour = is_leader_well
+                    && (1..DETOUR_MS * shared.scale * shared.growth).contains(&(shared.now - self.direct_at[index]));
                 let runs = machines[index].is_active() && !machines[index].condition.is_guard_paused;
                 runs && !may_elect && !seeks_detour && voters.iter().any(has_way)
             };
@@ -133,7 +133,7 @@ impl Availability {
         for (unserved, _) in self.unserved.iter_mut().zip(served).filter(|(_, is_served)| !is_served) {
             unserved.push_back(now);
         }
-        let window = scaled(WINDOW_MS);
+        let window = with_lease(WINDOW_MS);
         for unserved in &mut self.unserved {
             while unserved.pop_front_if(|at| *at + window < now).is_some() {}
         }

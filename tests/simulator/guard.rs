@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use pando_node_guard::messages::{
-    Configuration, EndedHow, FromGuard, FromReaper, MESSAGE_LIMIT, RunEnding, RunId, ToGuard, ToReaper,
+    Configuration, EndedHow, FromGuard, FromReaper, MESSAGE_LIMIT, Renewal, RunEnding, RunId, ToGuard, ToReaper,
 };
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_guard::{BootTime, GuardAction, GuardInput, GuardRules};
@@ -32,6 +32,8 @@ pub struct Guard {
     is_killed: bool,
     /// A paused guard reads nothing. Its reapers and children go on.
     pub is_paused: bool,
+    /// Until this time, the lease of a handover keeps it from fencing.
+    pub keeps_lease_until: u64,
     /// When it last ran, on the boot clock.
     last_ran: BootTime,
     /// When it last hung.
@@ -44,6 +46,8 @@ pub struct Guard {
     output: Vec<OwnedFd>,
     pub children: BTreeMap<RunId, Child>,
     pub configuration: Option<Configuration>,
+    /// The newest renewal that its node has sent.
+    renewal: Option<(SessionId, Renewal)>,
     /// The sessions for its obituaries, once everything is gone.
     pub ended: Option<Vec<SessionId>>,
 }
@@ -57,6 +61,7 @@ impl Guard {
             node: Some(node),
             is_killed: false,
             is_paused: false,
+            keeps_lease_until: 0,
             last_ran: BootTime::after_boot(Duration::ZERO),
             last_hung: None,
             unread: Vec::new(),
@@ -65,8 +70,15 @@ impl Guard {
             output: Vec::new(),
             children: BTreeMap::new(),
             configuration: None,
+            renewal: None,
             ended: None,
         }
+    }
+
+    /// The session of the newest renewal, and how long its children may still run. It is `None` while the guard is paused.
+    pub fn lease_left(&self) -> Option<(SessionId, Duration)> {
+        let (session, renewal) = self.renewal.filter(|_| !self.is_paused && !self.is_killed)?;
+        Some((session, renewal.kill_at.since(self.last_ran)))
     }
 
     /// Kills the guard. Its reapers then kill their children, and nobody sends an obituary.
@@ -118,6 +130,9 @@ impl Guard {
             self.decide(clock, input, books);
         }
         while let Some(input) = self.receive() {
+            if let GuardInput::Node(ToGuard::Renew { session, renewal }) = input {
+                self.renewal = Some((session, renewal));
+            }
             self.decide(clock, input, books);
         }
         let late = Duration::from_millis(self.hardware.guard_late_ms);
@@ -166,6 +181,12 @@ impl Guard {
                 }
                 GuardAction::Refuse(_) => self.output.clear(),
                 GuardAction::NotifyNode(message) => {
+                    if matches!(message, FromGuard::Fenced { .. }) && now() < self.keeps_lease_until {
+                        violate(
+                            "a handover keeps the children",
+                            format!("n{} is fenced during its handover", self.machine + 1),
+                        );
+                    }
                     if let FromGuard::Gone { session } = message {
                         trace(format!("n{}: nothing is left of session {session}", self.machine + 1));
                     }

@@ -1,17 +1,23 @@
 //! One played machine: its clocks, its node process, its guard, and the service manager that starts the node.
 
+mod handover;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use clap::Parser;
 use pando_node::config::{Arguments, Config};
-use pando_node::node::StartedNode;
+use pando_node::handover::Inheritance;
+use pando_node::node::{NodeEnd, StartedNode};
 use pando_node_consensus::control::Control;
+use pando_node_consensus::sessions::LeaseGrowth;
+use pando_node_runner::HandoverControl;
 use pando_node_runner::children::Machine as _;
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinHandle;
 
+use self::handover::PlayedHandover;
 use crate::books::Books;
 use crate::children::Child;
 use crate::durable::Image;
@@ -66,11 +72,13 @@ pub struct Machine {
     twin_of: Option<usize>,
     /// Whether it is a clone, and its node has exited.
     pub has_given_up: bool,
+    handover: PlayedHandover,
 }
 
 struct Node {
     control: Arc<OnceLock<Control>>,
-    main: JoinHandle<anyhow::Result<()>>,
+    handover: Arc<OnceLock<HandoverControl>>,
+    main: JoinHandle<anyhow::Result<NodeEnd>>,
     process: Process,
     /// The milliseconds that it has not run for.
     behind: u64,
@@ -97,7 +105,11 @@ impl Machine {
             format!("--network={}", if setup.has(Part::Wan) { "wan" } else { "lan" }),
             "--http=off".to_owned(),
         ];
-        let config = Arguments::parse_from(flags).check().expect("correct flags");
+        let mut config = Arguments::parse_from(flags).check().expect("correct flags");
+        if setup.has(Part::Growth) {
+            let shrinks_after = config.times.lease / 2;
+            config.lease_growth = Some(LeaseGrowth { nodes_per_step: setup.machines.len() - 1, shrinks_after });
+        }
         let rules = setup.first_rules;
         Self {
             index,
@@ -116,11 +128,17 @@ impl Machine {
             woke_without_guard: false,
             twin_of: None,
             has_given_up: false,
+            handover: PlayedHandover::default(),
         }
     }
 
     pub fn name(&self) -> &NodeName {
         &self.name
+    }
+
+    /// The lease that its flags give, in milliseconds.
+    pub fn configured_lease_ms(&self) -> u64 {
+        self.config.times.lease.as_millis() as u64
     }
 
     /// The programs that run on it.
@@ -145,7 +163,7 @@ impl Machine {
     }
 
     fn is_held_up(&self) -> bool {
-        self.condition.is_paused || self.condition.starved_ms > 0
+        self.condition.is_paused || self.condition.starved_ms > 0 || self.is_between_programs()
     }
 
     /// Whether the machine sleeps, or has woken up so recently that its guard may not have killed anything yet. If
@@ -159,6 +177,7 @@ impl Machine {
     pub fn kill_node(&mut self) {
         network::udp::close(self.index);
         self.node = None;
+        self.handover.next_program = None;
         self.next_start = now() + RESTART_MS;
     }
 
@@ -166,6 +185,7 @@ impl Machine {
         if let Some(guard) = &mut self.guard {
             guard.kill();
             self.node.iter_mut().for_each(|node| node.may_end = true);
+            self.handover.may_end = true;
         }
     }
 
@@ -225,9 +245,11 @@ impl Machine {
         }
         shared().current = self.index;
         c_library::set_wall_clock(FIRST_WALL_MS + clock + self.condition.wall_ahead_ms);
-        if self.node.is_none() && self.guard.is_none() && !self.condition.is_kept_down && now >= self.next_start {
+        let is_gone = self.node.is_none() && self.handover.next_program.is_none() && self.guard.is_none();
+        if is_gone && !self.condition.is_kept_down && now >= self.next_start {
             self.start_node();
         }
+        self.start_next_program();
         self.link.clock.store(clock, Ordering::Relaxed);
         self.run_guard(passed, books);
         let is_disk_full = shared().disks[self.index].is_full;
@@ -237,21 +259,29 @@ impl Machine {
     }
 
     fn start_node(&mut self) {
+        self.handover.keeps_lease_until = 0;
         trace(format!("n{}: the node starts with rules {}", self.index + 1, self.config.rules));
         let identity = self.twin_of.unwrap_or(self.index);
         self.link = Arc::new(ProcessLink { machine: self.index, identity, boots: self.boots, ..Default::default() });
+        self.start_program(None, false);
+    }
+
+    fn start_program(&mut self, inheritance: Option<Inheritance>, may_end: bool) {
         let (config, host) = (self.config.clone(), Arc::new(PlayedHost(self.link.clone())));
         self.config.rules = pando_supervision::RULES;
         let (process, control) = (Process::new(), Arc::<OnceLock<Control>>::default());
         let shown = control.clone();
+        let handover = Arc::<OnceLock<HandoverControl>>::default();
+        let shown_handover = handover.clone();
         let main = process.spawn(async move {
-            let node = StartedNode::start(config, host).await?;
+            let node = StartedNode::start(config, host, inheritance).await?;
+            _ = shown_handover.set(node.handover());
             if let Some(control) = node.control() {
                 _ = shown.set(control);
             }
-            node.run().await.map(drop)
+            node.run().await
         });
-        self.node = Some(Node { control, main, process, behind: 0, may_end: false });
+        self.node = Some(Node { control, handover, main, process, behind: 0, may_end });
     }
 
     fn run_node(&mut self, passed: u64) {
@@ -263,7 +293,10 @@ impl Machine {
         let Some(Node { main, process, may_end, .. }) = self.node.take_if(|node| node.main.is_finished()) else {
             return;
         };
-        let why = process.result(main).and_then(Result::err).map(|error| format!("{error:#}"));
+        let why = match process.result(main) {
+            Some(Ok(NodeEnd::HandsOver(handover))) => return self.exec(handover, may_end),
+            ended => ended.and_then(Result::err).map(|error| format!("{error:#}")),
+        };
         trace(format!("n{}: the node exits", self.index + 1));
         self.has_given_up = self.twin_of.is_some();
         if !may_end && !self.has_given_up && !why.as_ref().is_some_and(|why| self.may_refuse_to_start(why)) {
@@ -291,6 +324,7 @@ impl Machine {
                 self.node.iter_mut().for_each(|node| node.may_end |= guard.may_be_killed(clock));
             }
             guard.is_paused = self.condition.is_guard_paused && is_node_well;
+            guard.keeps_lease_until = self.handover.keeps_lease_until;
             guard.step(clock, books);
         }
         if let Some(guard) = self.guard.take_if(|guard| guard.ended.is_some()) {

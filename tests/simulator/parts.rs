@@ -59,6 +59,8 @@ pub enum Part {
     Edition2,
     /// The nodes run with `--network wan`.
     Wan,
+    /// The lease doubles while all nodes are up, and shrinks soon after one is lost.
+    Growth,
     /// At the end, a backup is restored into a new cluster.
     Restore,
     /// At the end, all data folders are restored from an old copy.
@@ -79,6 +81,7 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend(random.percent(50).then_some(Edition2));
     parts.extend(random.percent(30).then_some(NodeCron));
     parts.extend(random.percent(50).then_some(Stay));
+    parts.extend((random.percent(25) && !parts.contains(&Wan)).then_some(Growth));
     parts
 }
 
@@ -123,7 +126,7 @@ impl Part {
             Self::NodeCron => {
                 job(300, "count = 'every_node'\ncron = '*/3 * * * * *'\nmissed = 'skip'\nmissed_after = '1s'")
             }
-            Self::Edition2 | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => return None,
+            Self::Edition2 | Self::Wan | Self::Growth | Self::Restore | Self::Rollback | Self::Twin => return None,
         };
         Some(format!("name = '{}'\n{text}", self.name()))
     }
@@ -136,7 +139,14 @@ impl Part {
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,
-            Self::Cron | Self::NodeCron | Self::Edition2 | Self::Wan | Self::Restore | Self::Rollback | Self::Twin => 0,
+            Self::Cron
+            | Self::NodeCron
+            | Self::Edition2
+            | Self::Wan
+            | Self::Growth
+            | Self::Restore
+            | Self::Rollback
+            | Self::Twin => 0,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::books::Books;
 use crate::clients::Clients;
 use crate::machine::Machine;
 use crate::schedule::SLOWEST_HEALTHY_SYNC_MS;
-use crate::surroundings::{now, scaled, shared, violate};
+use crate::surroundings::{now, shared, violate, with_lease};
 
 /// A client sends a message through the next node this often.
 const SEND_EVERY_MS: u64 = 300;
@@ -67,7 +67,7 @@ impl Requests {
             }
         }
         self.waiting.retain(|request| {
-            let is_promised = self.healthy_since[request.machine] + scaled(SETTLE_MS) <= request.began;
+            let is_promised = self.healthy_since[request.machine] + with_lease(SETTLE_MS) <= request.began;
             is_promised && !books.acknowledged.contains(&request.message)
         });
         if let Some(Request { message, machine, .. }) = self.waiting.iter().find(|one| one.began + ANSWER_MS < now) {

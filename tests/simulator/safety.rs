@@ -9,9 +9,10 @@ use pando_supervision::Cluster;
 
 use crate::books::Books;
 use crate::charges::Charges;
+use crate::guard::Guard;
 use crate::machine::Machine;
 use crate::mail::MailHistory;
-use crate::surroundings::violate;
+use crate::surroundings::{shared, violate};
 
 /// Remembers every state that a voter has published.
 #[derive(Default)]
@@ -55,6 +56,7 @@ impl Safety {
             }
         }
         if let Some((_, newest)) = self.states.values().next_back().filter(|_| !self.has_broken_history) {
+            machines.iter().for_each(|machine| the_log_covers_the_lease(machine, newest));
             books.has_keys =
                 newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
             books.new_crashes.drain(..).for_each(|crash| self.charges.check(crash, newest));
@@ -93,4 +95,18 @@ fn no_child_runs_twice(machines: &[Machine]) {
             }
         }
     }
+}
+
+/// Checks that a guard counts on no more than the stored lease, and tells the other checks how long leases have got.
+fn the_log_covers_the_lease(machine: &Machine, cluster: &Cluster) {
+    let Some((id, left)) = machine.guard.as_ref().and_then(Guard::lease_left) else { return };
+    let Some(session) = cluster.session(machine.name(), id) else { return };
+    let configured = machine.configured_lease_ms();
+    let lease = configured.max(session.lease.as_millis() as u64);
+    if left.as_millis() as u64 > lease {
+        violate("the log covers each lease", format!("{} counts on {left:?} of a lease of {lease} ms", machine.name()));
+    }
+    let mut shared = shared();
+    shared.extra_lease_ms = shared.extra_lease_ms.max(lease - configured);
+    shared.growth = shared.growth.max(cluster.head.grown_lease.as_millis() as u64 / configured);
 }

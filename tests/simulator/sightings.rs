@@ -12,11 +12,13 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 /// The name of each situation, and the beginning of the log line that shows it.
-pub const SITUATIONS: [(&str, &str); 10] = [
+pub const SITUATIONS: [(&str, &str); 12] = [
+    ("handover", "the handover has ended"),
     ("takeover", "taking over"),
     ("obituary", "obituary"),
     ("expired lease", "silent beyond its lease"),
     ("fence", "no beat was answered in time"),
+    ("changed lease", "the length of the lease changes"),
     ("late guard", "the guard is late"),
     ("given back", "this node cannot start a child in time"),
     ("twin", "no session is granted"),

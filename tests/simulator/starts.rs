@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pando_protocol::handover::HANDOVER_LEASE;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::Node;
@@ -16,7 +17,7 @@ use crate::machine::Machine;
 use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, Part, WEB};
 use crate::requests::commits_quickly;
 use crate::schedule::{FaultKind, Setup};
-use crate::surroundings::{now, scaled, shared, violate};
+use crate::surroundings::{now, scaled, shared, violate, with_lease};
 
 /// A child must be ready within this time, and the time that its program needs. The limit allows for a lease, and for
 /// one node that gives the run back.
@@ -70,7 +71,20 @@ impl Starts {
         let healthy = Vec::from_iter((0..machines.len()).filter(|index| is_healthy(*index)));
         self.check_cron_run(machines, &nodes, cluster, healthy.first().copied());
         let has_new_leader = std::mem::replace(&mut self.term, availability.term) != availability.term;
-        if has_new_leader || healthy.is_empty() || !commits_quickly(machines, availability) {
+        // The cluster waits for a node that has the lease of a handover.
+        let is_awaited = |(index, node): (usize, &Option<&Node>)| {
+            let is_well = availability.is_served(index, now()) && !machines[index].is_handing_over();
+            node.is_some_and(|node| {
+                node.sessions
+                    .iter()
+                    .any(|(id, session)| session.lease >= HANDOVER_LEASE && !(is_well && node.current == Some(*id)))
+            })
+        };
+        if has_new_leader
+            || nodes.iter().enumerate().any(is_awaited)
+            || healthy.is_empty()
+            || !commits_quickly(machines, availability)
+        {
             return self.restart_limits();
         }
         let served = Vec::from_iter((0..machines.len()).filter(|index| availability.is_served(*index, now())));
@@ -88,7 +102,7 @@ impl Starts {
             BTreeMap::from_iter(missing.filter_map(|path| Some((path.to_string(), limit_of(path, setup, cluster)?))));
         for index in healthy.into_iter().filter(|_| setup.has(Part::EveryNode)) {
             if !machines[index].children().any(|child| child.path.starts_with(EVERY_NODE)) {
-                missing.insert(format!("the worker of {EVERY_NODE} on n{}", index + 1), scaled(READY_MS));
+                missing.insert(format!("the worker of {EVERY_NODE} on n{}", index + 1), with_lease(READY_MS));
             }
         }
         self.owed.retain(|path, _| missing.contains_key(path));
@@ -151,5 +165,5 @@ fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
         PATIENT => scaled(PATIENCE_MS),
         _ => 0,
     };
-    Some(scaled(READY_MS) + own)
+    Some(with_lease(READY_MS) + own)
 }

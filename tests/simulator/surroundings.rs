@@ -28,6 +28,10 @@ pub struct Shared {
     pub prints_trace: bool,
     /// How many times as long leases and elections take as with `--network lan`.
     pub scale: u64,
+    /// The most by which a stored lease has exceeded the configured one so far.
+    pub extra_lease_ms: u64,
+    /// The largest factor so far by which the size of the cluster has stretched the beats and the timeouts of sessions.
+    pub growth: u64,
     /// The first broken promise, as its name and the details.
     pub violation: Option<(&'static str, String)>,
 }
@@ -58,6 +62,8 @@ pub fn shared() -> MutexGuard<'static, Shared> {
             digest: DefaultHasher::new(),
             prints_trace: false,
             scale: 1,
+            extra_lease_ms: 0,
+            growth: 1,
             violation: None,
         })
     });
@@ -72,6 +78,12 @@ pub fn now() -> u64 {
 /// A time that depends on leases or elections, for the network of this run.
 pub fn scaled(milliseconds: u64) -> u64 {
     milliseconds * shared().scale
+}
+
+/// The same for a time that includes the wait for the end of a lease.
+pub fn with_lease(milliseconds: u64) -> u64 {
+    let extra = shared().extra_lease_ms;
+    scaled(milliseconds) + extra
 }
 
 /// Adds an event to the trace.

@@ -124,7 +124,8 @@ fn a_large_node_is_filled_and_drained_in_steps() {
 #[test]
 fn many_delays_that_are_due_at_once_end_in_steps() {
     let mut load = running(workers(2_500), 2_500);
-    load.step(load.join("n2", 2_500));
+    // These are enough nodes to take all children at once.
+    (2..52).for_each(|number| load.step(load.join(&format!("n{number}"), 50)));
     load.step(load.loss("n1"));
     let at_once = load.running().count();
     load.cluster.head.now += Duration::from_secs(100);

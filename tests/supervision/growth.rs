@@ -8,6 +8,7 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, OnDisconnect, Strategy};
 use pando_simulation::invariants;
+use pando_simulation::rules::fleet;
 use pando_simulation::rules::load::{Load, pool};
 use pando_simulation::rules::on_demand::{despawn, spawn};
 use pando_simulation::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers, workers_with};
@@ -80,6 +81,20 @@ fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
     assert_eq!((load.running().count(), invariants::check(&load.cluster)), (10_000, Ok(())));
     (0..10_000).for_each(|number| load.step(load.exit(&format!("/t/s/c{number}"))));
     assert_eq!((load.cluster.members.len(), load.cluster.spawned.bytes), (2, 0));
+}
+
+#[test]
+fn a_node_that_is_lost_or_returns_costs_the_same_in_a_cluster_of_any_size() {
+    let [few, many] = [120, 360].map(|nodes| {
+        let load = &mut fleet::running(nodes, 2);
+        load.apply(written("name = 'each'", &[("agent", "count = 'every_node'")]));
+        let join = work_of(|| fleet::join(load, "new"));
+        let loss = work_of(|| load.step(load.loss("n7")));
+        let outage = work_of(|| fleet::lose_all(load));
+        let recovery = work_of(|| _ = fleet::return_all(load));
+        [join, loss, outage / u64::from(nodes), recovery / u64::from(nodes)]
+    });
+    assert!(few.iter().zip(many).all(|(few, many)| many <= few * 11 / 10), "{few:?} and {many:?}");
 }
 
 /// The work to start, restart, drain and delete a tree.

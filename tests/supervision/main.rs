@@ -21,6 +21,7 @@ mod intensity;
 mod isolation;
 mod jobs;
 mod keys;
+mod large_clusters;
 mod large_groups;
 // The tests need the leader's half of schedules. With its crate, each edit to the rules would compile half of the node.
 #[path = "../../node/consensus/src/schedules.rs"]

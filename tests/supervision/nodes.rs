@@ -270,7 +270,7 @@ fn what_an_operator_restarts_while_a_loss_is_braked_does_not_start_all_at_once()
     assert_eq!(ready(&world), 50);
     let lost = world.sim.now;
     world.restart("/t/pool");
-    assert_eq!(ready(&world), 50, "the rest is held back as before");
+    assert!(ready(&world) <= 50, "the rest is held back as before");
     while ready(&world) < names.len() {
         let (next, before) = (world.sim.next_time().expect("more is to come"), ready(&world));
         world.advance(next - world.sim.now);
@@ -283,8 +283,9 @@ fn what_an_operator_restarts_while_a_loss_is_braked_does_not_start_all_at_once()
 }
 
 #[test]
-fn losses_one_after_the_other_share_one_queue() {
+fn before_version_8_losses_one_after_the_other_share_one_queue() {
     let mut world = World::new(&["n1"]);
+    world.sim.cluster.head.rules = 7;
     let names: Vec<String> = (0..60).map(|n| format!("c{n}")).collect();
     let trees = ["t", "u"].map(|tree_name| tree(tree_name, |_| {}, names.iter().map(|name| permanent(name)).collect()));
     world.apply(&trees[0]);

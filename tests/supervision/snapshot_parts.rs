@@ -129,6 +129,7 @@ fn node(deliveries: u32) -> Node {
         revision: u64::MAX,
         silent: false,
         silent_for: Duration::MAX,
+        lease: Duration::MAX,
         deliveries: (0..u64::from(deliveries)).map(|hand| (hand, at(hand))).collect(),
         last_delivery: deliveries.into(),
     };
@@ -145,6 +146,8 @@ fn node(deliveries: u32) -> Node {
         enforces: None,
         losses: 0,
         penalty: None,
+        is_late: true,
+        booked_until: Duration::MAX,
     }
 }
 

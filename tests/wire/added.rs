@@ -116,6 +116,7 @@ pub fn compare(golden: &mut Golden) {
         of_deploys(golden),
         of_suspect_nodes(golden),
         of_disks_and_problems(golden),
+        of_large_clusters(golden),
         of_retries_and_states(golden),
         of_homes(golden),
         of_missed_times(golden),
@@ -274,6 +275,34 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     ]
 }
 
+fn of_large_clusters(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::ids::{NodeName, SessionId};
+    use pando_protocol::message::{Found, Query};
+    use pando_protocol::session::{LeaderWord, Observation};
+    use pando_supervision::cluster::Session;
+    use pando_supervision::{Command, EndProof};
+    let (lease, session) = (Duration::from_secs(10), SessionId(3));
+    let node = || "n1".parse::<NodeName>().unwrap();
+    let commands = [
+        Command::AdviseLease(lease),
+        Command::NoteLate(vec![(node(), session, true)]),
+        Command::EndSessions(vec![(node(), session, EndProof::Silence(lease))]),
+    ];
+    golden.values("LeaseCommands", &commands);
+    golden.values("LeaseReport", &[Observation::Lease(lease)]);
+    golden.values(
+        "LeaseWords",
+        &[LeaderWord::LeaseAdvice { index: 300, lease }, LeaderWord::GrantedFor { nonce: 300, session, lease }],
+    );
+    golden.values("LeaseQuery", &[(Query::Lease, Found::Lease(lease))]);
+    vec![
+        line(620, |of: Session| of.lease, lease),
+        line(621, |of: Head| of.grown_lease, lease),
+        line(622, |of: Node| of.is_late, true),
+        line(623, |of: Node| of.booked_until, lease),
+    ]
+}
+
 fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::disk::{DiskUsage, FolderUsage, NamedContent};
     use pando_protocol::message::{Call, Found, Query, Reply};
@@ -292,6 +321,7 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         "Disk",
         &[(Call::Disk { node: "n1".parse().unwrap(), remove: vec![path()] }, Reply::Disk(usage.into()))],
     );
+    handovers(golden);
     let problem = |severity| Problem::new("kind", path(), severity, "title".into()).because("cause").advising("action");
     let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
     golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
@@ -510,6 +540,7 @@ fn of_containers(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(543, |of: ProcessSpec| of.same_port, true),
         line(544, |of: ProcessSpec| of.expand_env, true),
         line(545, |of: ProcessSpec| of.exec, Some(exec.into())),
+        line(670, |of: ProcessSpec| of.has_new_archives, true),
     ]
 }
 
@@ -595,4 +626,29 @@ fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (Strin
     let field = added::field(number).expect("a row in the table");
     let row = (number, field.kind == added::FieldKind::Demand, field.feature.since);
     (format!("{}: {value:?}", field.feature.name), codec::encode::<1024>(&(row, value)).unwrap())
+}
+
+fn handovers(golden: &mut Golden) {
+    use pando_protocol::deploy::MoveGoal;
+    use pando_protocol::handover::{HandoverStage, HandoverStatus, HandoverStep};
+    use pando_protocol::message::{Call, Reply};
+    use pando_supervision::cluster::StopReason;
+
+    let node = || "n1".parse().unwrap();
+    let steps = [HandoverStep::Check, HandoverStep::Begin { force: true }, HandoverStep::Watch];
+    golden.values("HandoverCalls", &steps.map(|step| Call::Handover { node: node(), step }));
+    let reply = |stage| {
+        let mut status = HandoverStatus::default();
+        (status.running, status.guard, status.stage) = ("running".into(), "guard".into(), stage);
+        (status.installed, status.obstacle) = (Some("installed".into()), Some("obstacle".into()));
+        Reply::Handover(status.into())
+    };
+    let stages = [
+        HandoverStage::Idle,
+        HandoverStage::Busy("busy".into()),
+        HandoverStage::Done { kept: 300 },
+        HandoverStage::Failed("why".into()),
+    ];
+    golden.values("HandoverReplies", &stages.map(reply));
+    golden.values("HandoverStops", &[(MoveGoal::LeaveWithMailbox(node()), StopReason::Handover)]);
 }

@@ -61,10 +61,12 @@ async fn read(
     let view = weakest([cluster.view, nodes.view, trees.view]);
     // The node may notice only during those reads that it has no leader, so the problems come last.
     let freshness = if view.confirmed { freshness } else { Freshness::Stale };
-    let (troubles, problems) = tokio::join!(connection.troubles(), connection.problems(freshness));
+    let (troubles, lease, problems) =
+        tokio::join!(connection.troubles(), connection.lease(), connection.problems(freshness));
     let own = connection.own_trouble(&view.answered_by);
     let mut cluster =
         ClusterJson::from(cluster.value).with_troubles(troubles?.into_iter().chain(own.clone()).collect());
+    cluster.lease_ms = lease?.map(|lease| lease.as_millis() as u64);
     let listed = problems.map_err(|failure| failure.context("the problems cannot be listed")).map(|read| {
         let own = own.map(|own| Problem::new(&own.kind, "client", Severity::Warning, own.message).advising(own.advice));
         cluster.problems = Some(read.value.into_iter().chain(own.map(|own| own.began(Some(human::now())))).collect());
@@ -118,7 +120,8 @@ fn render(glance: &StatusJson, colour: bool) -> String {
     let all_nodes = human::count(nodes.len() as u64, "node");
     let nodes_up = if is_known { format!("{up} of {all_nodes} up") } else { all_nodes };
     let all_trees = human::count(trees.len() as u64, "tree");
-    let head = format!("cluster {}: {leader}, {nodes_up}, {all_trees}{age}\n", cluster.cluster);
+    let lease = cluster.lease_ms.map(|ms| format!(", lease {}", human::millis(ms))).unwrap_or_default();
+    let head = format!("cluster {}: {leader}, {nodes_up}, {all_trees}{lease}{age}\n", cluster.cluster);
     let warnings = warnings(cluster, colour);
     let render_nodes = if is_known { commands::node::render } else { commands::node::render_without_states };
     format!("{head}{warnings}\n{}\n{}", trees_table(trees, is_known, colour), render_nodes(nodes, colour))

@@ -217,6 +217,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Backup
         | Call::StaleBackup
         | Call::Upgrade { .. }
+        | Call::Handover { .. }
         | Call::Transfer { .. }
         | Call::Files(_)
         | Call::Task(_)
@@ -268,6 +269,7 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Usage(_)
             | Query::Where(_)
             | Query::Troubles
+            | Query::Lease
             | Query::AvoidedNodes
             | Query::Problems(_)
             | Query::Kinds(_)
@@ -311,7 +313,9 @@ fn access_for_call(call: &Call) -> Access {
         Call::Disk { .. } => Access::Administer,
         // A backup contains the secrets in specs.
         Call::Backup | Call::StaleBackup => Access::Administer,
-        Call::Upgrade { .. } | Call::Members(_) | Call::Certificate { .. } => Access::Administer,
+        Call::Upgrade { .. } | Call::Handover { .. } | Call::Members(_) | Call::Certificate { .. } => {
+            Access::Administer
+        }
         // Each write is checked by itself, so this counts only for an empty list.
         Call::Write(_) | Call::Writes(_) => Access::Produce,
         Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } => Access::Operate,

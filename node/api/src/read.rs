@@ -21,7 +21,7 @@ const READ_LIMIT: Duration = Duration::from_secs(2);
 impl Api {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
-        let freshness = if query == Query::Troubles { Freshness::Stale } else { freshness };
+        let freshness = if matches!(query, Query::Troubles | Query::Lease) { Freshness::Stale } else { freshness };
         let scope = LiveScope::of(&query);
         // The leader only has to answer what is in the state.
         let query = if let Query::Usage(below) = query { Query::Tree(below) } else { query };
@@ -89,6 +89,10 @@ impl Api {
                 Found::Troubles([silent, self.troubles.all(), mail, tokens].concat())
             }
             Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within)).await?),
+            Query::Lease => {
+                let configured = self.leases.as_ref().map(|leases| leases.lease).unwrap_or_default();
+                Found::Lease(control.lease_in_use(configured))
+            }
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
             query if reports::is_long(&cluster, &query) => {

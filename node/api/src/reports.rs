@@ -110,7 +110,7 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
             Found::Differences(specs::differences(cluster, &spec)?)
         }
-        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles | Query::Problems(_) => {
+        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles | Query::Lease | Query::Problems(_) => {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
         }
     })
@@ -172,7 +172,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
         Query::AllTokens | Query::ListedTokens | Query::Revocations => false,
-        Query::ClusterId | Query::Troubles | Query::AvoidedNodes => false,
+        Query::ClusterId | Query::Troubles | Query::Lease | Query::AvoidedNodes => false,
     }
 }
 

@@ -328,6 +328,9 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::Penalize { .. }
         | Command::SkipNumbers(_)
         | Command::NoteLease(_)
+        | Command::AdviseLease(_)
+        | Command::NoteLate(_)
+        | Command::EndSessions(_)
         | Command::NoteMailCapacity(_)
         | Command::NoteCommitTime(_)
         | Command::EndSession { .. }
@@ -515,9 +518,15 @@ impl Control {
         }
     }
 
+    /// The lease that a new session gets, given the `configured` one.
+    pub fn lease_in_use(&self, configured: Duration) -> Duration {
+        configured.max(self.published.borrow().cluster.head.grown_lease)
+    }
+
     /// Queues the command that records the length of a lease, if the state lacks it and the rules allow that. Call
     /// this before a command that may end a session.
-    pub async fn note_lease(&self, lease: Duration) {
+    pub async fn note_lease(&self, configured: Duration) {
+        let lease = self.lease_in_use(configured);
         let is_due = {
             let head = &self.published.borrow().cluster.head;
             head.rules >= SUSPECT_NODES.since && head.loss_watch.lease != lease

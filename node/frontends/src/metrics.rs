@@ -63,7 +63,7 @@ pub struct Here {
     pub abilities: pando_protocol::spec::NodeAbilities,
     /// Its standing with the cluster.
     pub presence: Presence,
-    /// The length of its lease.
+    /// The length of its configured lease.
     pub lease: Duration,
     /// The free space on the disk of the data folder, if it is known.
     pub disk_space: Option<DiskSpace>,
@@ -297,7 +297,7 @@ fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certific
         "lease_length",
         "How long children run on this node without contact to a leader. After that they are killed, if they have \
          on_disconnect = stop",
-        *lease,
+        presence.lease.unwrap_or(*lease),
     );
     if let Some(age) = presence.lease_age {
         seconds(

@@ -4,6 +4,8 @@
 //!   node ── ToGuard ───► guard ── ToReaper ───► reaper
 //!   node ◄─ FromGuard ── guard ◄─ FromReaper ── reaper
 //! ```
+//!
+//! The guard outlives an upgrade in place. So any change to these messages needs a new `HANDOVER_VERSION`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,19 +42,43 @@ impl fmt::Display for RunId {
     }
 }
 
+/// The times that follow from one renewal of a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// When the node asked for the renewal. The [`StopLimit`] of a run counts from this time.
+    pub sent: BootTime,
+    /// The time until the node asks for the next one.
+    pub beat: Duration,
+    /// The time at which the guard kills the runs of the session, except for those that survive a disconnect.
+    pub kill_at: BootTime,
+}
+
+impl Renewal {
+    /// A single renewal that lets runs continue for `time` from `sent`.
+    pub fn lasting(sent: BootTime, time: Duration) -> Self {
+        Self { sent, beat: Duration::ZERO, kill_at: sent.plus(time) }
+    }
+
+    /// When a run with this `stop_after` must stop. It gets at least two beats, because a shorter time could run out
+    /// between two regular renewals. Those never reach beyond the lease, for which the cluster waits in any case.
+    pub fn stop_at(self, stop_after: Duration) -> BootTime {
+        let earliest = self.sent.plus(self.beat * 2).min(self.kill_at.plus(crate::FENCE_MARGIN));
+        self.sent.plus(stop_after).max(earliest)
+    }
+}
+
 /// A message from the node to its guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToGuard {
     /// Tells the guard to which voters it must report the node's death. The node sends this as its first message,
     /// together with the descriptor of the data folder's lock. It sends it again if the voters change.
     Configure(Configuration),
-    /// Renews the lease of a session, so that its runs may continue until `kill_at`. This has no effect on a session
-    /// that is over.
+    /// Renews the lease of a session. This has no effect on a session that is over.
     Renew {
         /// The session.
         session: SessionId,
-        /// The time at which the guard kills the runs of the session, except for those that survive a disconnect.
-        kill_at: BootTime,
+        /// The new times.
+        renewal: Renewal,
     },
     /// Starts a run. The message carries the write ends of standard output and standard error, or no descriptor if the
     /// output is discarded. An optional third descriptor is the standard input.
@@ -100,15 +126,6 @@ pub enum ToGuard {
         run: RunId,
         /// The time from now until SIGKILL.
         time: Duration,
-    },
-    /// Tells the guard the length of a lease and the time between two renewals. The guard needs them for runs with a
-    /// [`StopLimit`], which may continue for a set time after the last renewal. It refuses such runs until it has
-    /// received this message.
-    Pace {
-        /// The length of a lease.
-        lease: Duration,
-        /// The time between two renewals.
-        beat: Duration,
     },
     /// Changes how long a run may continue without a lease renewal (its [`StopLimit`]). The new time counts from the
     /// last renewal of `session`. The Raft log must already assign the run to that session.

@@ -20,10 +20,9 @@ use std::time::Duration;
 use pando_protocol::ids::SessionId;
 use pando_protocol::spec::Signal;
 
-use super::FENCE_MARGIN;
 use super::clock::BootTime;
 use super::messages::{
-    EndedHow, FromGuard, FromReaper, Outlives, RunEnding, RunId, StartOrder, StopLimit, ToGuard, ToReaper,
+    EndedHow, FromGuard, FromReaper, Outlives, Renewal, RunEnding, RunId, StartOrder, StopLimit, ToGuard, ToReaper,
 };
 
 /// The time that a reaper has to kill its process tree. After that the guard kills the reaper. The main process dies
@@ -37,10 +36,6 @@ pub const REAPER_KILL_TIMEOUT: Duration = Duration::from_millis(40);
 /// Beyond this number, the oldest session is forgotten. That is safe, because at worst the cluster learns of the end of
 /// that session's runs only when the node starts again.
 const SESSIONS_NAMED: usize = 16;
-
-/// The lower bound for a run's `stop_after` time, in lease renewal intervals. The guard stops such a run if no renewal
-/// comes for that time, so a shorter time could run out between two regular renewals.
-const SHORTEST_LIMIT: u32 = 2;
 
 /// An event that the guard reacts to.
 #[derive(Debug)]
@@ -99,16 +94,13 @@ pub struct GuardRules {
     /// The ended sessions that some run may have outlived, as its `on_disconnect` setting allows. The cluster may still
     /// list the run under such a session. So if the node dies, the guard reports the death for these sessions too.
     sessions_with_survivors: BTreeSet<SessionId>,
-    /// The length of a lease, and the shortest `stop_after` time that a run may have. `None` until the node has sent
-    /// its lease timing.
-    lease_and_min_limit: Option<(Duration, Duration)>,
     end: Option<GuardEnd>,
     actions: Vec<GuardAction>,
 }
 
 #[derive(Debug)]
 struct GuardedSession {
-    kill_at: BootTime,
+    renewal: Renewal,
     over: bool,
     /// Whether the node was told that this session is over and its runs are gone ([`FromGuard::Gone`]). Runs with
     /// `stop_after` may outlive the session. The guard keeps this record while they do, because their deadlines count
@@ -146,9 +138,9 @@ struct GuardedRun {
 
 impl GuardedSession {
     /// The run of this session whose `stop_after` time expires first, and the moment at which it expires.
-    fn next_limit(&self, lease: Duration) -> Option<(BootTime, RunId)> {
+    fn next_limit(&self) -> Option<(BootTime, RunId)> {
         let (after, run) = self.limited.first()?;
-        Some((self.kill_at.plus(FENCE_MARGIN + *after).minus(lease), *run))
+        Some((self.renewal.stop_at(*after), *run))
     }
 }
 
@@ -224,7 +216,7 @@ impl GuardRules {
 
     /// The next time at which [`Self::step`] must be called with [`GuardInput::Tick`], if no other event comes first.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.kill_at);
+        let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.renewal.kill_at);
         let runs = self.deadlines.first().copied().into_iter().chain(self.next_limit());
         fences.chain(runs.map(|(at, _)| at)).min()
     }
@@ -232,13 +224,13 @@ impl GuardRules {
     /// The time after which an accepted start order must no longer be carried out, if it needs a lease.
     pub fn latest_start(&self, order: &StartOrder) -> Option<BootTime> {
         let needs_lease = order.run.probe == 0 && order.outlives != Outlives::AndRestarts;
-        self.sessions.get(&order.session).filter(|_| needs_lease).map(|session| session.kill_at)
+        self.sessions.get(&order.session).filter(|_| needs_lease).map(|session| session.renewal.kill_at)
     }
 
     fn handle_node_message(&mut self, now: BootTime, message: ToGuard) {
         match message {
             ToGuard::Configure(_) => self.notify_node(FromGuard::Configured),
-            ToGuard::Renew { session, kill_at } => self.renew(session, kill_at),
+            ToGuard::Renew { session, renewal } => self.renew(session, renewal),
             ToGuard::Start(order) => self.start(now, order),
             ToGuard::Stop { run, signal, grace } => self.stop(now, run, signal, grace),
             ToGuard::Signal { run, signal } => self.order(run, ToReaper::Signal(signal)),
@@ -247,38 +239,36 @@ impl GuardRules {
             ToGuard::EndSession { session } => self.end_session(now, session),
             ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),
             ToGuard::Call { number } => self.notify_node(FromGuard::Here { number }),
-            ToGuard::Pace { lease, beat } => {
-                self.lease_and_min_limit = Some((lease, (beat * SHORTEST_LIMIT).min(lease)));
-            }
             ToGuard::Limit { run, session, limit } => self.replace_limit(run, session, limit),
         }
     }
 
-    fn renew(&mut self, session: SessionId, kill_at: BootTime) {
+    fn renew(&mut self, session: SessionId, renewal: Renewal) {
         let known = self.newest.map_or(SessionId(0), |(newest, _)| newest);
         match self.sessions.get_mut(&session) {
             Some(current) if current.over => return,
             // A renewal with an earlier kill time never shortens the lease.
-            Some(current) => current.kill_at = current.kill_at.max(kill_at),
+            Some(current) if renewal.kill_at < current.renewal.kill_at => {}
+            Some(current) => current.renewal = renewal,
             None if self.newest.is_some() && session <= known => return,
             None => {
                 self.newest = Some((session, true));
                 let (runs, limited) = Default::default();
-                self.sessions.insert(session, GuardedSession { kill_at, over: false, is_gone: false, runs, limited });
+                self.sessions.insert(session, GuardedSession { renewal, over: false, is_gone: false, runs, limited });
             }
         }
         if let Some(current) = self.sessions.get(&session) {
-            let kill_at = current.kill_at;
+            let kill_at = current.renewal.kill_at;
             self.notify_node(FromGuard::Renewed { session, kill_at });
         }
     }
 
     fn start(&mut self, now: BootTime, order: StartOrder) {
         let is_newest = self.newest.is_some_and(|(newest, _)| newest == order.session);
-        let lives = self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.kill_at);
+        let lives =
+            self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.renewal.kill_at);
         let may_start = match order.outlives {
             Outlives::AndRestarts if order.run.probe == 0 => true,
-            Outlives::Until(_) if self.lease_and_min_limit.is_none() => false,
             _ => is_newest && lives || self.is_probe_of_survivor(order.run),
         };
         if !may_start || self.end.is_some() || self.runs.contains_key(&order.run) {
@@ -316,10 +306,9 @@ impl GuardRules {
 
     fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
         let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
-        let after = limit.after.max(self.lease_and_min_limit.unwrap_or_default().1);
         known.session = id;
-        known.limit = Some(StopLimit { after, ..limit });
-        session.limited.insert((after, run));
+        known.limit = Some(limit);
+        session.limited.insert((limit.after, run));
     }
 
     fn take_limit(&mut self, run: RunId) -> Option<StopLimit> {
@@ -334,8 +323,7 @@ impl GuardRules {
     }
 
     fn next_limit(&self) -> Option<(BootTime, RunId)> {
-        let (lease, _) = self.lease_and_min_limit?;
-        self.sessions.values().filter_map(|session| session.next_limit(lease)).min()
+        self.sessions.values().filter_map(GuardedSession::next_limit).min()
     }
 
     /// Stops the runs whose lease was not renewed within their `stop_after` time. The grace period counts from the
@@ -464,7 +452,7 @@ impl GuardRules {
     }
 
     fn fence(&mut self, now: BootTime) {
-        let due = self.sessions.iter_mut().filter(|(_, session)| !session.over && session.kill_at <= now);
+        let due = self.sessions.iter_mut().filter(|(_, session)| !session.over && session.renewal.kill_at <= now);
         let due: Vec<SessionId> = due
             .map(|(id, session)| {
                 session.over = true;
@@ -557,7 +545,7 @@ impl GuardRules {
         let valid = self.sessions.iter().filter(|(_, session)| !session.over);
         LeaseSnapshot {
             newest: self.newest.map(|(id, _)| id),
-            kill_times: valid.map(|(id, session)| (*id, session.kill_at)).collect(),
+            kill_times: valid.map(|(id, session)| (*id, session.renewal.kill_at)).collect(),
         }
     }
 
@@ -570,7 +558,7 @@ impl GuardRules {
                 "{id} was over or superseded, so it must never become valid"
             );
             debug_assert!(
-                earlier.is_none_or(|at| *at <= session.kill_at),
+                earlier.is_none_or(|at| *at <= session.renewal.kill_at),
                 "the kill time of {id} must never move back"
             );
         }
@@ -587,7 +575,7 @@ impl GuardRules {
                 debug_assert!(
                     self.sessions
                         .last_key_value()
-                        .is_some_and(|(id, last)| id == session && !last.over && now < last.kill_at),
+                        .is_some_and(|(id, last)| id == session && !last.over && now < last.renewal.kill_at),
                     "{run} may start only under the newest session, and before its kill time"
                 );
             }

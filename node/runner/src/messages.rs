@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
-use pando_node_guard::messages::{FromGuard, ToGuard, VoterAddress};
+use pando_node_guard::messages::{FromGuard, Renewal, ToGuard, VoterAddress};
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::{Hand, Readiness, Settlement};
@@ -58,14 +58,13 @@ pub enum ChildOrder {
     /// Sets the time at which the guard kills the runs of this session, unless another renewal comes first. A session
     /// that is over cannot be renewed. The guard confirms with [`FromGuard::Renewed`], but may confirm only the last of
     /// several renewals.
-    Renew(SessionId, BootTime),
+    Renew(SessionId, Renewal),
     /// Kills the runs of a session, except those whose `on_disconnect` lets them continue. The guard answers with
     /// [`FromGuard::Gone`] once they have ended.
     EndSession(SessionId),
     /// Sets the voters to which the guard reports the death of this node.
     SetVoters(Vec<VoterAddress>),
-    /// Forwards a setting to the guard: either the length and renewal interval of the lease ([`ToGuard::Pace`]), or how
-    /// long a run may continue without a renewal ([`ToGuard::Limit`]).
+    /// Forwards a setting to the guard, such as how long a run may continue without a renewal ([`ToGuard::Limit`]).
     SendToGuard(ToGuard),
     /// Pings the guard. It answers with [`FromGuard::Here`], with this number or a later one.
     PingGuard(u64),
@@ -78,6 +77,8 @@ pub enum ChildOrder {
         /// Gets a reply when all runs and the guard are gone.
         reply: oneshot::Sender<()>,
     },
+    /// Ends the supervision of all runs for a handover, unless one of them is starting or ending at this moment.
+    Freeze(crate::children::FreezeReply),
 }
 
 /// The runs that the node kills in the place of its guard.

@@ -12,11 +12,13 @@
 //! | `asking` | Requests a session, and begins or declines a grant. |
 //! | `acting`, `runs` | Starts and stops runs to match the desired state. |
 //! | `messages`, `outbox` | Sends beats and observations, and handles the messages of voters. |
+//! | `lease_length` | Lengthens and shortens the lease. |
 //! | `mail` | Passes deliveries to workers, and reports their results. |
 //! | `guard`, `guard_watch` | Handles the guard's messages, and stands in for a guard that is late. |
 //! | `giving_back` | Gives back the runs that this node cannot start in time. |
 //! | `over`, `surviving` | Ends a session, and carries surviving runs over to the next one. |
 //! | `leaving` | Shuts the node down in order. |
+//! | `handover` | Hands the session over to the node's next program. |
 //! | `handle` | Gives the rest of the node access to the runner. |
 
 mod acting;
@@ -25,6 +27,8 @@ mod giving_back;
 mod guard;
 mod guard_watch;
 mod handle;
+mod handover;
+mod lease_length;
 mod leaving;
 mod mail;
 mod messages;
@@ -37,7 +41,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
-use pando_node_guard::messages::ToGuard;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{Desired, NodeRole, RunnerWord};
 use pando_protocol::spec::Label;
@@ -50,6 +53,8 @@ use self::giving_back::GivenBack;
 use self::guard_watch::GuardWatch;
 use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
+use self::handover::HandoverProgress;
+pub use self::handover::{FrozenRunner, HandoverControl, SavedSession};
 use self::leaving::ShutdownProgress;
 pub use self::leaving::{CONFIRMATION_LIMIT, LEAVE_LIMIT};
 use self::mail::SessionMail;
@@ -58,8 +63,9 @@ use self::runs::SessionRuns;
 use self::surviving::{Adoption, SurvivingRuns};
 use crate::error::{RunnerError, Silence};
 use crate::lease::Lease;
+pub use crate::lease::LeaseTimes;
 use crate::lease::loss::LeaseLosses;
-use crate::messages::{ChildEvent, ChildOrder, Processes};
+use crate::messages::{ChildEvent, Processes};
 use crate::record::SessionRecord;
 use crate::voters::{VoterEvent, Voters};
 
@@ -78,15 +84,6 @@ pub struct Facts {
     pub slots: u32,
     /// The id of the node process.
     pub pid: u32,
-}
-
-/// How often a node renews its lease, and how long the lease lasts.
-#[derive(Debug, Clone, Copy)]
-pub struct LeaseTimes {
-    /// The time between two requests to renew the lease.
-    pub beat: Duration,
-    /// The length of a lease.
-    pub lease: Duration,
 }
 
 /// Holds the node's session, and starts and stops its children. Delays use tokio's clock, and leases use the boot
@@ -120,10 +117,14 @@ pub struct Runner<P: Processes> {
     has_begun: bool,
     /// The version of the rules that the cluster follows. It is 0 until a leader has sent it.
     rules: u32,
+    /// The newest lease that a voter has advised, after the log index of that advice.
+    advice: Option<(u64, Duration)>,
     /// The number of leases that this process has lost, by reason.
     losses: LeaseLosses,
     /// Whether the leader has renewed the lease since the node sent its last renewal request.
     was_renewed: bool,
+    handover: Option<HandoverProgress>,
+    handover_control: HandoverControl,
 }
 
 enum SessionState {
@@ -153,8 +154,6 @@ struct HeldSession {
     leader: Option<NodeName>,
     /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
-    /// If no renewal of the lease arrives for this long, the node assumes that the leader may have changed.
-    leader_timeout: Duration,
     /// The last [`RunnerWord::Holds`] that was sent to all voters. It names this session and the newest mailbox
     /// delivery that the node has received.
     last_holds: Option<RunnerWord>,
@@ -166,7 +165,7 @@ struct HeldSession {
 }
 
 impl HeldSession {
-    fn begun(id: SessionId, times: LeaseTimes, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
+    fn begun(id: SessionId, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
         Self {
             id,
             lease,
@@ -178,7 +177,6 @@ impl HeldSession {
             is_known: false,
             leader: None,
             renewed_at: None,
-            leader_timeout: (times.beat * UNANSWERED).min(times.lease / 4),
             last_holds: None,
             leaving: None,
             given_back: GivenBack::default(),
@@ -187,12 +185,9 @@ impl HeldSession {
     }
 }
 
-/// The node suspects a change of leader after this many renewal intervals without an answer, or after a quarter of the
-/// lease if that is shorter.
-const UNANSWERED: u32 = 3;
-
 /// An event that wakes the main loop.
 enum RunnerInput {
+    HandoverRequested,
     StopRequested,
     Child(Option<ChildEvent>),
     Voter(VoterEvent),
@@ -249,24 +244,31 @@ impl<P: Processes> Runner<P> {
             newest_begun,
             has_begun: false,
             rules: 0,
+            advice: None,
             losses: LeaseLosses::default(),
             was_renewed: false,
+            handover: None,
+            handover_control: handle.handover.clone(),
         };
         (runner, handle)
     }
 
     /// Runs the main loop until the shutdown is complete, or until a fatal error such as the loss of the guard. After
     /// an error the node must exit, because it can no longer guarantee that its children end with its lease.
-    pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
-        let LeaseTimes { beat, lease } = self.times;
-        self.processes.order(ChildOrder::SendToGuard(ToGuard::Pace { lease, beat }));
+    ///
+    /// The loop also ends if the runner freezes for a handover.
+    pub async fn run(mut self, mut feeds: Feeds) -> Result<Option<FrozenRunner>, RunnerError> {
         let mut beat_at = Instant::now();
         loop {
             if self.has_left() {
                 self.record_stop().await;
-                return Ok(());
+                return Ok(None);
+            }
+            if let Some(children) = self.advance_handover().await {
+                return Ok(self.into_frozen(children));
             }
             let wake = self.wake(beat_at);
+            let wake = self.handover.as_ref().map_or(wake, |handover| wake.min(handover.next_check));
             let input = tokio::select! {
                 biased;
                 () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
@@ -274,6 +276,7 @@ impl<P: Processes> Runner<P> {
                 event = feeds.children.recv() => RunnerInput::Child(event),
                 Some(event) = feeds.voter_events.recv() => RunnerInput::Voter(event),
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
+                () = self.handover_control.request.notified() => RunnerInput::HandoverRequested,
                 () = tokio::time::sleep_until(wake) => RunnerInput::Time,
             };
             // Handle a message from the guard before the check below, so that a guard that has just answered does not
@@ -302,6 +305,7 @@ impl<P: Processes> Runner<P> {
                 RunnerInput::Voter(event) => self.handle_voter_event(event)?,
                 RunnerInput::Request(request) => self.handle_signal_request(request),
                 RunnerInput::Recorded(saved) => self.recorded(saved)?,
+                RunnerInput::HandoverRequested => self.begin_handover(),
                 RunnerInput::Time => {}
             }
             self.assert_lease_is_valid(checked_at, lease_before);
@@ -310,6 +314,7 @@ impl<P: Processes> Runner<P> {
             self.send_due_observations();
             if Instant::now() >= beat_at {
                 beat_at = Instant::now() + self.times.beat;
+                self.adapt_lease();
                 self.beat();
                 self.give_back_late_runs();
                 self.publish_presence();
@@ -354,11 +359,12 @@ impl<P: Processes> Runner<P> {
     /// The assertion uses `checked_at` instead of the current time, because this process may have been paused since
     /// then. Such a pause does no harm, because the guard refuses to start a run after the lease has ended.
     fn assert_lease_is_valid(&self, checked_at: BootTime, before: Option<BootTime>) {
-        let Some(end) = self.lease_end() else { return };
+        let SessionState::Held(session) = &self.state else { return };
+        let end = session.lease.end();
         debug_assert!(checked_at < end, "the runner must not act under a session whose lease has ended");
         debug_assert!(before <= Some(end), "the end of a lease must never move back within a session");
         debug_assert!(
-            end <= self.processes.now().plus(self.times.lease),
+            end <= self.processes.now().plus(session.lease.length()),
             "a lease must count from a request or a beat that was already sent"
         );
     }

@@ -34,7 +34,7 @@ use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::detour::Detours;
-use pando_node_host::transport::{Peers, RevokedNodes};
+use pando_node_host::transport::{Lane, Peers, RevokedNodes};
 use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -72,6 +72,9 @@ const LONGEST_REDIAL: Duration = Duration::from_millis(800);
 /// If a voter cannot be reached directly, the node looks for a route through another voter after one in this many
 /// failed attempts. It does not look every time, because an unreachable voter is usually dead.
 const DETOUR_EVERY: u32 = 4;
+/// All nodes learn of a new lease at once, so each replaces its connections at a random moment within this time. It
+/// grows with the lease, so a voter gets about 100 handshakes per second.
+const RETIRE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The node warns once if it cannot connect to a voter for this long. A restart of the voter usually takes less.
 const WARN_AFTER: Duration = Duration::from_secs(3);
@@ -152,6 +155,7 @@ pub struct Voters {
     senders: watch::Receiver<VoterSenders>,
     directory: Option<Directory>,
     revoked: RevokedNodes,
+    stretch: watch::Sender<u32>,
     window: Option<u64>,
     /// Whether this node takes part in Raft.
     is_member: bool,
@@ -172,6 +176,7 @@ impl Voters {
             senders: watch::channel(senders).1,
             directory: None,
             revoked: RevokedNodes::default(),
+            stretch: watch::Sender::new(1),
             window: None,
             is_member: false,
         }
@@ -186,6 +191,11 @@ impl Voters {
     /// the limit to the leader, which pauses its deliveries when the limit is reached.
     pub fn with_window(self, bytes: u64) -> Self {
         Self { window: Some(bytes), ..self }
+    }
+
+    /// Multiplies the timeouts and pauses of the connections by `factor`, because the lease has grown by it.
+    pub fn stretch(&self, factor: u32) {
+        self.stretch.send_if_modified(|known| std::mem::replace(known, factor) != factor);
     }
 
     /// Sends a message to every voter.
@@ -283,7 +293,14 @@ pub fn connect(
     tasks.spawn(until_stopped(stop, links.run()));
     let revoked = peers.credentials().revoked_nodes().clone();
     (
-        Voters { senders: known, directory: Some(directory.clone()), revoked, window: None, is_member },
+        Voters {
+            senders: known,
+            directory: Some(directory.clone()),
+            revoked,
+            stretch: peers.session_stretch().clone(),
+            window: None,
+            is_member,
+        },
         received_events,
         tasks,
     )
@@ -307,7 +324,8 @@ impl Links {
     async fn run(mut self) {
         let mut changes = self.directory.watch();
         loop {
-            self.follow(&self.directory.members(), self.dial);
+            let spread = self.dial * *self.peers.session_stretch().borrow();
+            self.follow(&self.directory.members(), spread);
             tokio::select! {
                 biased;
                 Some(_) = self.tasks.join_next() => {}
@@ -413,10 +431,27 @@ impl VoterLink {
                 }
                 Err(error) => tracing::debug!(voter = %self.name, %error, "no session streams"),
             }
-            let stood = begun.elapsed() > self.dial * 2;
+            let stood = begun.elapsed() > self.stretched(self.dial) * 2;
             pause = if stood { REDIAL } else { (pause * 2).min(LONGEST_REDIAL) };
-            tokio::time::sleep(pause / 2 + at_random(pause / 2)).await;
+            tokio::time::sleep(self.stretched(pause / 2 + at_random(pause / 2))).await;
             queued.forget();
+        }
+    }
+
+    /// A time that suits the configured lease, adapted to the lease in use.
+    fn stretched(&self, time: Duration) -> Duration {
+        time * *self.peers.session_stretch().borrow()
+    }
+
+    /// Waits until the timeouts of the connection no longer suit the lease, and opens the stream for beats on a new one.
+    async fn with_new_timeouts(&self) -> Stream {
+        self.peers.until_session_is_outdated(&self.name).await;
+        loop {
+            tokio::time::sleep(at_random(self.stretched(RETIRE_WITHIN))).await;
+            self.peers.retire(Lane::Session, &self.name);
+            if let Ok(lease) = self.open(&Route::Direct, Channel::Lease).await {
+                return lease;
+            }
         }
     }
 
@@ -428,6 +463,7 @@ impl VoterLink {
                 biased;
                 ended = self.streams(&route, lease, queued) => return ended,
                 better = self.better_route(&route) => better,
+                lease = self.with_new_timeouts(), if route == Route::Direct => (Route::Direct, lease),
             };
             tracing::debug!(voter = %self.name, ?route, "the session takes another route");
         }
@@ -477,7 +513,7 @@ impl VoterLink {
                 biased;
                 Some(message) = answers.recv() => {
                     if matches!(message, LeaderWord::Answer { .. }) {
-                        self.detours.note_answer(&self.name, self.dial * 3);
+                        self.detours.note_answer(&self.name, self.stretched(self.dial) * 3);
                     }
                     _ = self.events.send(VoterEvent::Message(self.name.clone(), message)).await;
                 }
@@ -558,7 +594,7 @@ impl VoterLink {
                         VoterEvent::Changed(self.name.clone(), changes, all.clone())
                     }
                     answer @ LeaderWord::Answer { .. } => {
-                        self.detours.note_answer(&self.name, self.dial * 3);
+                        self.detours.note_answer(&self.name, self.stretched(self.dial) * 3);
                         VoterEvent::Message(self.name.clone(), answer)
                     }
                     other => VoterEvent::Message(self.name.clone(), other),

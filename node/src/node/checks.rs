@@ -41,7 +41,9 @@ pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHand
 async fn check_lease(own: NodeName, runner: RunnerHandle, lease: Duration, troubles: Troubles) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let late = runner.presence().lease_age.filter(|age| *age > lease * 7 / 10).map(human::duration);
+        let presence = runner.presence();
+        let lease = presence.lease.unwrap_or(lease);
+        let late = presence.lease_age.filter(|age| *age > lease * 7 / 10).map(human::duration);
         let message =
             |age| format!("{own} has waited {age} for the renewal of its lease of {}", human::duration(lease));
         troubles.set(TroubleKind::LeaseLate, late.map(|age| (own.clone(), message(age))));

@@ -45,7 +45,7 @@ async fn poll_until_not_needed(control: &Control, freshness: &FreshnessTracker, 
             since_request: requested.elapsed(),
             // Raft goes on naming the last leader on a voter that is left alone, so the age of the view counts too.
             without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()).max(freshness.seen().age()),
-            lease,
+            lease: control.lease_in_use(lease),
         };
         if !times.is_vote_needed(&cluster, &control.own) {
             return;

@@ -17,6 +17,7 @@ use crate::state::agenda::FollowUp;
 use crate::state::clients::earlier_reply;
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
+use crate::tree::archives::with_marked_archives;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_3;
@@ -79,6 +80,22 @@ impl Transition<'_> {
                 self.penalize_disk(&node, &why, filler);
                 Ok(Done::Ticked)
             }
+            Command::AdviseLease(lease) => {
+                self.advise_lease(lease);
+                Ok(Done::Ticked)
+            }
+            Command::NoteLate(sessions) => {
+                for (node, session, is_late) in sessions {
+                    self.note_late(&node, session, is_late);
+                }
+                Ok(Done::Ticked)
+            }
+            Command::EndSessions(sessions) => {
+                for (node, session, proof) in sessions {
+                    self.session_over(&node, session, proof);
+                }
+                Ok(Done::Ended)
+            }
             Command::NoteLease(lease) => {
                 self.note_lease(lease);
                 Ok(Done::Ticked)
@@ -127,7 +144,10 @@ impl Transition<'_> {
         let messages = request.sending_mut().map(|(_, messages)| std::mem::take(messages)).unwrap_or_default();
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
-            Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
+            Operation::Apply(spec, leftover) => {
+                let spec = with_marked_archives(&self.cluster, spec);
+                (self.apply_spec(spec, leftover, SpecOrigin::Apply)?, None)
+            }
             Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover, PoolSizes::Restored)?, None),
             Operation::Planned(PlannedChange::Rehome(path, to)) => (self.rehome(path, to)?, None),
             Operation::Planned(PlannedChange::ExpectReturn(node)) => (self.expect_return(node)?, None),

@@ -30,6 +30,7 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
     (cluster.head.reply_bytes, cluster.head.leadership, cluster.head.cluster_id) = Default::default();
     cluster.head.was_restored = false;
+    cluster.head.grown_lease = Default::default();
     cluster
 }
 

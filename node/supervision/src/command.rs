@@ -124,6 +124,12 @@ pub enum Command {
     NoteMailCapacity(u64),
     /// Records how long a commit takes, so that fast workers get enough messages to stay busy meanwhile.
     NoteCommitTime(Duration),
+    /// Records the lease that suits the size of the cluster, or zero if the configured one does. New sessions get it.
+    AdviseLease(Duration),
+    /// Records for each of these sessions whether its beats are late.
+    NoteLate(Vec<(NodeName, SessionId, bool)>),
+    /// Ends several sessions before any of their children is placed, so that no child goes to one of these nodes.
+    EndSessions(Vec<(NodeName, SessionId, EndProof)>),
 }
 
 /// Numbers above all that a cluster can have used before its data folders were restored from a copy.

@@ -59,6 +59,7 @@ impl Command {
             Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
             Self::NoteCommitTime(_) => Some(added::COMMIT_TIMES),
             Self::NoteMailCapacity(_) => Some(added::LARGE_MAILBOXES),
+            Self::AdviseLease(_) | Self::NoteLate(_) | Self::EndSessions(_) => Some(added::STORED_LEASES),
             Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),

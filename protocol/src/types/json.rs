@@ -72,6 +72,9 @@ pub struct ClusterJson {
     /// field, and only if a node could make the list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<Problem>>,
+    /// The lease that a new session gets, in milliseconds. Only `pando status` and its HTTP route include this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
 }
 
 impl ClusterJson {
@@ -116,6 +119,7 @@ impl From<ClusterRow> for ClusterJson {
             id: None,
             troubles: Vec::new(),
             problems: None,
+            lease_ms: None,
         }
     }
 }

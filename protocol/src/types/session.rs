@@ -30,6 +30,9 @@ use crate::types::service::{RoutingTable, ServiceRoutes};
 use crate::types::signal::Signal;
 use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown};
 
+/// The longest lease that the log stores for a session.
+pub const MAX_STORED_LEASE: Duration = Duration::from_secs(600);
+
 /// A message from a runner to the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunnerWord {
@@ -193,6 +196,8 @@ pub enum Observation {
     ///
     /// This happens in two cases. Either the node shuts down and cannot wait for the leader's order, or the guard stops
     /// the run because its `stop_after` time has passed without a lease renewal.
+    ///
+    /// From version 8 of the rules, a node also stops its mailbox workers and attached tasks before an upgrade in place.
     Stopping {
         /// The child.
         path: Path,
@@ -230,6 +235,10 @@ pub enum Observation {
         /// What the start has waited for, such as "its disk hangs".
         why: String,
     },
+    /// The longest lease that the node counts on from now on, up to [`MAX_STORED_LEASE`]. Zero stands for the
+    /// configured lease. The node uses a longer lease only after this report is applied, and reports a shorter one
+    /// only after its earlier renewals have run out.
+    Lease(Duration),
 }
 
 /// One or more restarts of a child that a node made by itself while it was cut off from the cluster. The run keeps its
@@ -350,6 +359,23 @@ pub enum LeaderWord {
         index: u64,
         /// A node's certificate is refused if it was made until this time, in milliseconds since the Unix epoch.
         until: BTreeMap<NodeName, u64>,
+    },
+    /// The lease that suits the size of the cluster. The node must report it with [`Observation::Lease`] before it
+    /// counts on it. Nodes that do not support version 8 never get this.
+    LeaseAdvice {
+        /// The Raft log index at which this advice holds. A node ignores advice that is older than what it has.
+        index: u64,
+        /// The length of the lease. Zero stands for the configured lease.
+        lease: Duration,
+    },
+    /// Like [`Self::Granted`], for a session that begins with a longer lease than the configured one.
+    GrantedFor {
+        /// The nonce of the request.
+        nonce: u64,
+        /// The session.
+        session: SessionId,
+        /// The lease that the log stores for the session.
+        lease: Duration,
     },
 }
 

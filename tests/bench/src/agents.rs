@@ -9,12 +9,12 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use pando_node::config::{NetworkProfile, Times};
 use pando_node_api::SampleTimer;
-use pando_node_guard::messages::FromGuard;
+use pando_node_guard::messages::{FromGuard, Renewal};
 use pando_node_guard::{BootTime, GuardLock};
 use pando_node_host::directory::Directory;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
@@ -47,6 +47,7 @@ const START_EVERY: Duration = Duration::from_millis(25);
 /// Agents that share one thread. If this is dropped, they vanish like machines that lose power.
 pub struct Agents {
     tallies: Vec<SharedTally>,
+    freezes: mpsc::UnboundedSender<Duration>,
     stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
@@ -59,20 +60,33 @@ impl Agents {
         let all: Vec<Agent> = numbers.map(|number| Agent::prepare(cluster, number)).collect();
         let (tallies, stop) = (all.iter().map(|agent| agent.tally.clone()).collect(), CancellationToken::new());
         let limit = SOON + START_EVERY * 2 * all.len() as u32;
-        let running = stop.clone().run_until_cancelled_owned(async {
+        let (freezes, mut ordered) = mpsc::unbounded_channel();
+        let running = stop.clone().run_until_cancelled_owned(async move {
             for agent in all {
                 tokio::spawn(agent.run());
                 tokio::time::sleep(START_EVERY).await;
             }
-            std::future::pending::<()>().await;
+            while let Some(time) = ordered.recv().await {
+                std::thread::sleep(time);
+            }
         });
         let thread = std::thread::spawn(|| {
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(running);
         });
-        let agents = Self { tallies, stop, thread: Some(thread) };
+        let agents = Self { tallies, freezes, stop, thread: Some(thread) };
         let without = async || agents.sum(|tally| tally.session.is_none().into());
         wait_until("a session for each agent", limit, without, |without| *without == 0).await;
         agents
+    }
+
+    /// Stops the thread of these agents for this time.
+    pub fn freeze(&self, time: Duration) {
+        self.freezes.send(time).expect("the agents run");
+    }
+
+    /// For each agent, when its session began, if it has one.
+    pub fn grants(&self) -> impl Iterator<Item = Option<Instant>> {
+        self.tallies.iter().map(SharedTally::lock).map(|tally| tally.session.and(tally.granted))
     }
 
     /// The children that run on these agents.
@@ -108,6 +122,8 @@ struct Tally {
     /// The session, and when a guard would kill its children.
     session: Option<(SessionId, BootTime)>,
     children: Vec<Path>,
+    /// When the newest session began.
+    granted: Option<Instant>,
     lost_leases: usize,
     least_reserve: Option<Duration>,
 }
@@ -169,7 +185,9 @@ impl Agent {
         let Times { beat, lease, .. } = Times::of(NetworkProfile::Lan);
         let processes = PlayedProcesses { events, tally: tally.clone() };
         let (runner, _handle) =
-            Runner::new(facts, LeaseTimes { beat, lease }, voters, processes, record, || rand::rng().next_u64());
+            Runner::new(facts, LeaseTimes { beat, lease, may_grow: true }, voters, processes, record, || {
+                rand::rng().next_u64()
+            });
         if let Err(error) = runner.run(Feeds { voter_events, children, stop_requested: stop.clone(), stop }).await {
             eprintln!("  an agent has ended: {error}");
             tally.lock().lost_leases += 1;
@@ -224,7 +242,10 @@ impl Processes for PlayedProcesses {
                 tally.children.push(path.clone());
                 self.report(ChildEvent::Observed(Observation::Started { path, incarnation, pid: 1, is_ready: true }));
             }
-            ChildOrder::Renew(session, kill_at) => {
+            ChildOrder::Renew(session, Renewal { kill_at, .. }) => {
+                if tally.session.is_none() {
+                    tally.granted = Some(Instant::now());
+                }
                 let reserve = tally.session.replace((session, kill_at)).map(|(_, at)| at.since(BootTime::now()));
                 tally.least_reserve = tally.least_reserve.into_iter().chain(reserve).min();
                 self.report(ChildEvent::Guard(FromGuard::Renewed { session, kill_at }));

@@ -11,19 +11,22 @@ use super::cost::{pss_bytes, scheduled};
 use super::load::Load;
 use super::measured::{Measured, median};
 use super::rows::Row;
+use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use pando_simulation::rules::fleet;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket};
 use pando_tests::wait::wait_until;
 
 /// Each pool has as many workers as there are agents. The first one is a service, so all nodes need its routes.
 const POOLS: u32 = 20;
-/// A lease that an event has cost is over within this time.
-const AFTERMATH: Duration = Duration::from_secs(6);
+/// If an event has cost a lease, that shows within the length of the lease and this time.
+const AFTERMATH: Duration = Duration::from_secs(4);
 /// This is long enough for an election, and too short to end the connections.
 const HANG: Duration = Duration::from_millis(1_200);
 /// This covers two rounds of samples.
 const WATCHED: Duration = Duration::from_secs(30);
 
-/// Starts the children, watches the idle cluster, loses a tenth of the agents, and changes the leader in three ways.
+/// Starts the children, watches the idle cluster, loses a tenth of the agents, changes the leader in three ways, and
+/// ends all leases in two ways.
 pub async fn run(agents: u32) -> Measured {
     let options = Options { logs: super::SHIPPED_LOGS, own_sessions: false, ..Options::shipped_timers() };
     let mut load = Load::on(Cluster::with(options).await, "", &[]).await;
@@ -34,8 +37,10 @@ pub async fn run(agents: u32) -> Measured {
     let middle = agents * 11 / 20;
     let first = Agents::start(&mut load.cluster, agents / 10..middle).await;
     let second = Agents::start(&mut load.cluster, middle..agents).await;
+    let lease = lease_in_use(&load.cluster).await;
+    eprintln!("  the lease is {lease:?}");
     let mut fleet =
-        Fleet { groups: vec![first, second, doomed], agents, lost_earlier: 0, measured: Measured::default() };
+        Fleet { groups: vec![first, second, doomed], agents, lease, lost_earlier: 0, measured: Measured::default() };
     fleet.after("the joins").await;
     fleet.start_children(&load.cluster).await;
     load.leader = load.cluster.leader().await;
@@ -46,7 +51,26 @@ pub async fn run(agents: u32) -> Measured {
     fleet.measured.put(Row::FleetLoad, fleet.lost_leases() as f64);
     let dead = fleet.change_leaders(&mut load.cluster).await;
     fleet.restart(&mut load.cluster, &dead).await;
+    fleet.end_all_leases(&mut load.cluster).await;
     fleet.measured
+}
+
+/// Applies the end of all leases and the return of all nodes to the rules alone, and counts cluster time.
+pub fn count_recovery(nodes: u32) -> Measured {
+    let mut load = fleet::running(nodes, POOLS);
+    fleet::lose_all(&mut load);
+    let mut measured = Measured::default();
+    measured.put(Row::Recovery, fleet::return_all(&mut load).as_secs_f64());
+    measured
+}
+
+async fn lease_in_use(cluster: &Cluster) -> Duration {
+    // The leader needs a moment to count the last agents.
+    sleep(Duration::from_secs(1)).await;
+    match cluster.client().call(Call::Read { query: Query::Lease, freshness: Freshness::Stale }, SOON).await {
+        Ok(Reply::Found { found: Found::Lease(lease), .. }) => lease,
+        other => panic!("the lease is not shown: {other:?}"),
+    }
 }
 
 /// On real machines, the rules of one voter cannot take the processor from the agents or from another voter. Here all
@@ -67,6 +91,7 @@ struct Fleet {
     /// The last group will be lost.
     groups: Vec<Agents>,
     agents: u32,
+    lease: Duration,
     /// The leases that the lost group had lost while it lived.
     lost_earlier: usize,
     measured: Measured,
@@ -145,7 +170,7 @@ impl Fleet {
         // The node starts its threads first.
         sleep(Duration::from_millis(100)).await;
         put_beats_first(cluster);
-        sleep(AFTERMATH).await;
+        sleep(self.lease + AFTERMATH).await;
         self.after("its restart").await;
         self.measured.put(Row::FleetReturn, (self.lost_leases() - before) as f64);
     }
@@ -162,8 +187,41 @@ impl Fleet {
         self.after("their replacement").await;
     }
 
+    /// First the agents hang, so that the leader ends their sessions. Then the voters hang, so that the agents do.
+    async fn end_all_leases(&mut self, cluster: &mut Cluster) {
+        let outage = self.lease + AFTERMATH;
+        let began = Instant::now();
+        self.groups.iter().for_each(|agents| agents.freeze(outage));
+        sleep(outage).await;
+        let first = self.recover(began, "an outage of the agents").await;
+        let began = Instant::now();
+        cluster.nodes().for_each(|voter| voter.signal(Signal::STOP));
+        sleep(outage).await;
+        cluster.nodes().for_each(|voter| voter.signal(Signal::CONT));
+        let second = self.recover(began, "an outage of the voters").await;
+        self.measured.put(Row::FleetGrants, first.0.max(second.0).as_secs_f64());
+        self.measured.put(Row::FleetRecovery, first.1.max(second.1).as_secs_f64());
+    }
+
+    /// Returns the time until the last agent has a session from after `began`, and from then until all children run.
+    async fn recover(&self, began: Instant, event: &str) -> (Duration, Duration) {
+        let returned = Instant::now();
+        let grants = || self.groups.iter().flat_map(Agents::grants);
+        let missing = async || {
+            let sessions = grants().filter(|at| *at < Some(began)).count();
+            let running = self.groups.iter().map(Agents::children).sum();
+            (sessions, ((self.agents * POOLS) as usize).saturating_sub(running))
+        };
+        wait_until("no session and no child to be missing", SOON * 3, missing, |missing| *missing == (0, 0)).await;
+        let last = grants().flatten().max().unwrap_or(returned);
+        let times = (last.saturating_duration_since(returned), last.elapsed());
+        eprintln!("  after {event}: the grants take {:.2?}, and the children another {:.2?}", times.0, times.1);
+        self.after(event).await;
+        times
+    }
+
     async fn after(&self, event: &str) {
-        sleep(AFTERMATH).await;
+        sleep(self.lease + AFTERMATH).await;
         self.report(event);
     }
 

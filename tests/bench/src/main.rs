@@ -158,6 +158,7 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::Idle => idle::run().await,
         Subject::ManyChildren => many::run().await,
         Subject::Fleet => fleet::run(arguments.agents).await,
+        Subject::Recovery => fleet::count_recovery(arguments.agents),
         Subject::Dashboard => dashboard::run().await,
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,

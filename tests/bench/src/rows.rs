@@ -75,6 +75,12 @@ pub enum Row {
     FleetLeases,
     /// The same: the leases that they lose when a dead voter returns.
     FleetReturn,
+    /// The same, after all leases have ended: the time until every agent has a session again.
+    FleetGrants,
+    /// The same: the time from the last grant until all children run.
+    FleetRecovery,
+    /// The rules alone, after all leases have ended: the cluster time from the first grant until all children are assigned.
+    Recovery,
     /// The web page of a tree with 10,000 members: time until it has arrived.
     PageTime,
     /// The same: its size.
@@ -176,6 +182,8 @@ pub enum Subject {
     ManyChildren,
     /// Very many agents.
     Fleet,
+    /// Very many nodes in the rules alone.
+    Recovery,
     /// The web page.
     Dashboard,
     /// A machine that has too much to do.
@@ -344,7 +352,7 @@ impl Row {
             Self::TreeMemory => told(Subject::ManyChildren, "10,000 children: what a voter takes for each", "KB"),
             Self::TreeStarts => row(Subject::ManyChildren, "the same: committed starts", "/s", AtLeast(10_000.0)),
             Self::TreeAnswer => row(Subject::ManyChildren, "the same: all of `tree`", "ms", AtMost(200.0)),
-            Self::FleetCpu => row(Subject::Fleet, "many agents: share of a core on the idle leader", "%", AtMost(50.0)),
+            Self::FleetCpu => row(Subject::Fleet, "many agents: share of a core on the idle leader", "%", AtMost(15.0)),
             Self::FleetMemory => told(Subject::Fleet, "the same: its memory", "MB"),
             Self::FleetStarts => told(Subject::Fleet, "the same: starting all children", "s"),
             Self::FleetCommand => told(Subject::Fleet, "the same: a durable command, one client", "ms"),
@@ -355,6 +363,13 @@ impl Row {
             Self::FleetLoad => row(Subject::Fleet, "the same: leases lost in all this", "", EachAtMost(0.0)),
             Self::FleetLeases => row(Subject::Fleet, "the same: leases lost in changes of leader", "", EachAtMost(0.0)),
             Self::FleetReturn => row(Subject::Fleet, "the same: leases lost if a voter returns", "", EachAtMost(0.0)),
+            Self::FleetGrants => told(Subject::Fleet, "the same, all leases have ended: granting new sessions", "s"),
+            Self::FleetRecovery => {
+                row(Subject::Fleet, "the same: from the last grant until all children run", "s", EachAtMost(10.0))
+            }
+            Self::Recovery => {
+                row(Subject::Recovery, "cluster time to recover after all leases have ended", "s", EachAtMost(15.0))
+            }
             Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
             Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
             Self::PagesCpu => told(Subject::Dashboard, "the same, 100 open pages: share of a core above idle", "%"),
@@ -488,7 +503,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Commands,
         Self::Flushes,
         Self::Restart,
@@ -500,6 +515,7 @@ impl Subject {
         Self::Idle,
         Self::ManyChildren,
         Self::Fleet,
+        Self::Recovery,
         Self::Dashboard,
         Self::Busy,
         Self::Throughput,
@@ -533,6 +549,7 @@ impl Subject {
             | Self::SlowCommits
             | Self::Idle
             | Self::Fleet
+            | Self::Recovery
             | Self::ServiceWaits
             | Self::Dashboard
             | Self::Busy

@@ -12,6 +12,7 @@ pub mod copies;
 pub mod coverage;
 pub mod dice;
 pub mod drains;
+pub mod fleet;
 pub mod generator;
 pub mod groups;
 pub mod handover;

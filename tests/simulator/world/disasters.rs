@@ -10,7 +10,7 @@ use super::recovery::Phase;
 use crate::durable::Image;
 use crate::machine::{FIRST_WALL_MS, Machine};
 use crate::parts::Part;
-use crate::surroundings::{now, scaled, shared, trace, violate};
+use crate::surroundings::{now, shared, trace, violate, with_lease};
 
 /// One of two voters with the same name must stop within this time.
 const TWIN_MS: u64 = 10_000;
@@ -74,7 +74,7 @@ impl World {
         twin.become_twin_of(&others[original]);
         self.forget_history();
         self.may_lose_kept_child = true;
-        let deadline = now() + scaled(TWIN_MS);
+        let deadline = now() + with_lease(TWIN_MS);
         while shared().violation.is_none() && self.machines.last().is_some_and(|twin| !twin.has_given_up) {
             if now() >= deadline {
                 violate("a twin stops voting", format!("the copy of n{} still runs", original + 1));

@@ -10,11 +10,14 @@ use crate::children::Child;
 use crate::clients::{MAX_RESTARTS, STEADY_CHILDREN};
 use crate::machine::Machine;
 use crate::parts::{EVERY_NODE, KEPT, PATIENCE_MS, Part, STAYING, WEB_WORKERS};
-use crate::surroundings::{now, scaled, shared, trace, violate};
+use crate::surroundings::{now, scaled, shared, trace, violate, with_lease};
 use crate::{mail, planned};
 
 /// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
 const RECOVERY_MS: u64 = 15_000;
+
+/// A handover that fails at each of its limits, and its lease, must end within this time.
+const LONGEST_HANDOVER_MS: u64 = 250_000;
 
 /// What a run waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,14 +35,18 @@ impl World {
         // The workers of a pool may have to start one after the other.
         let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
         let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
-        let mut deadline = now() + scaled(RECOVERY_MS) + starts + patience;
+        let mut deadline = now() + with_lease(RECOVERY_MS) + starts + patience;
+        let began = now();
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
                 trace("all is well");
                 let state = self.safety.newest().filter(|_| !self.has_disaster);
                 return state.into_iter().for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
             };
-            deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + scaled(RECOVERY_MS)));
+            deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + with_lease(RECOVERY_MS)));
+            let long_leases = self.machines.iter().map(|machine| machine.end_of_long_lease(began)).max().unwrap_or(0);
+            deadline =
+                deadline.max(long_leases.min(began + LONGEST_HANDOVER_MS) + scaled(RECOVERY_MS) + starts + patience);
             if now() >= deadline {
                 violate("the cluster recovers", missing);
             }
@@ -65,7 +72,9 @@ impl World {
     fn what_is_missing(&self, phase: Phase) -> Option<String> {
         let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
         let is_up = |machine: &Machine| {
-            machine.is_active() && cluster.nodes.get(machine.name()).is_some_and(|node| node.current.is_some())
+            machine.is_active()
+                && !machine.is_handing_over()
+                && cluster.nodes.get(machine.name()).is_some_and(|node| node.current.is_some())
         };
         if let Some(machine) = self.unbroken_machines().find(|machine| !is_up(machine)) {
             return Some(format!("{} is not up", machine.name()));

@@ -107,6 +107,7 @@ fn head() -> Head {
         mail_capacity: 0,
         commit_time: Duration::ZERO,
         revoked_nodes: Default::default(),
+        grown_lease: Duration::ZERO,
         token_creators: Default::default(),
         rules: 1,
         next_incarnation: 300,
@@ -352,6 +353,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         revision: 12,
         silent: true,
         silent_for: Duration::ZERO,
+        lease: Duration::ZERO,
         deliveries: Default::default(),
         last_delivery: 300,
     };
@@ -367,6 +369,8 @@ fn nodes() -> Vec<(NodeName, Node)> {
         drained: true,
         enforces: None,
         penalty: None,
+        is_late: false,
+        booked_until: Duration::ZERO,
         losses: 2,
     };
     vec![("n1".parse().unwrap(), node(NodeRole::Voter)), ("n2".parse().unwrap(), node(NodeRole::Agent))]

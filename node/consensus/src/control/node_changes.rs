@@ -18,8 +18,8 @@ pub struct NodeChanges(Arc<Mutex<BTreeMap<NodeName, watch::Sender<()>>>>);
 
 impl NodeChanges {
     /// Subscribes to the changes that concern `node`. While this voter leads, it wakes the receiver if that node, its
-    /// sessions, the version of the state machine's rules, the Raft members or the revoked nodes change. Subscribe
-    /// before you read the state, so that no change is missed.
+    /// sessions, the version of the state machine's rules, the lease, the Raft members or the revoked nodes change.
+    /// Subscribe before you read the state, so that no change is missed.
     pub fn subscribe(&self, node: &NodeName) -> watch::Receiver<()> {
         let mut signals = self.signals();
         if !signals.contains_key(node) {
@@ -43,7 +43,10 @@ impl Control {
             let (nodes, common) = {
                 let now = self.published.borrow_and_update();
                 let head = &now.cluster.head;
-                (now.cluster.nodes.clone(), (epoch, head.rules, *now.membership.log_id(), head.revoked_nodes.clone()))
+                (
+                    now.cluster.nodes.clone(),
+                    (epoch, head.rules, head.grown_lease, *now.membership.log_id(), head.revoked_nodes.clone()),
+                )
             };
             if last_common.replace(common) == last_common {
                 let signals = self.node_changes.signals();

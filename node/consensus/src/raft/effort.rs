@@ -43,6 +43,11 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let change = match command {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
+        Command::EndSessions(sessions) => return sessions.iter().map(|(node, ..)| on(node)).sum(),
+        Command::NoteLate(sessions) => return sessions.len() as u64,
+        Command::GrantSession(request) | Command::GrantKnownSession { request, .. } => {
+            return on(&request.node) + cluster.waiting_after_loss_of(&request.node).count() as u64;
+        }
         Command::SkipNumbers(_) => return MOST,
         Command::SendDue { .. } => return MOST / 4,
         Command::Observe { observation: Observation::Settled(all), .. } => {
@@ -51,8 +56,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
             return all.iter().map(|one| 1 + follow_ups(&one.word) as u64).sum::<u64>() / MESSAGES_A_MEMBER;
         }
         Command::Tick
-        | Command::GrantSession(_)
-        | Command::GrantKnownSession { .. }
+        | Command::AdviseLease(_)
         | Command::RestartCountdowns
         | Command::Penalize { .. }
         | Command::NoteLease(_)

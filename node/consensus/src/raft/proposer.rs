@@ -137,7 +137,8 @@ impl Proposer {
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
-        let knows_nodes = Instant::now() + self.job_hold_time;
+        let grown_lease = self.published.borrow().cluster.head.grown_lease;
+        let knows_nodes = Instant::now() + self.job_hold_time + grown_lease / crate::sessions::LATE_SHARE;
         let mut is_turn_of_others = false;
         let mut commit_times = CommitTimes::new(&self.published.borrow().cluster);
         let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();

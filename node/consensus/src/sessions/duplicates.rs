@@ -45,7 +45,8 @@ pub async fn of(
     let lists_other = others.iter().any(|id| request.proven_over.contains(id));
     let ages = lease_task.ages().await;
     let renewed = others.into_iter().filter_map(|id| Some((*ages.get(&(request.node.clone(), id))?, id))).min();
-    let Some((_, id)) = renewed.filter(|(age, _)| *age < alive_within(lease_task.lease)) else {
+    let lease_of = |id| lease_task.lease.max(node.sessions[&id].lease);
+    let Some((_, id)) = renewed.filter(|(age, id)| *age < alive_within(lease_of(*id))) else {
         return if lists_other { Duplicate::Perhaps } else { Duplicate::None };
     };
     // A fresh lease does not show that the other process lives, because the leader also extends leases by itself after

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{LeaseTask, LeaseTaskHandle};
+use super::{LeaseGrowth, LeaseTask, LeaseTaskHandle};
 use crate::control::{Control, ControlEnds, Leadership, NotProposed, Proof, Proposal, Published, QuorumCheck};
 
 pub const LEASE: Duration = Duration::from_secs(2);
@@ -67,7 +67,13 @@ impl FakeControlPlane {
             changed_at: Instant::now(),
         });
         let (_, obituaries) = mpsc::channel(1);
-        let (lease_task, handle) = LeaseTask::new(control.clone(), LEASE, obituaries, CancellationToken::new());
+        let (lease_task, handle) = LeaseTask::new(
+            control.clone(),
+            LEASE,
+            Some(LeaseGrowth::for_beat(LEASE / 10)),
+            obituaries,
+            CancellationToken::new(),
+        );
         drop(tokio::spawn(lease_task.run()));
         drop(tokio::spawn(control.clone().signal_node_changes()));
         let plane = Self {
@@ -139,7 +145,10 @@ impl FakeControlPlane {
     /// How often the end of a session was proposed.
     pub fn ends_proposed(&self) -> usize {
         let proposed = self.proposed.lock().unwrap();
-        proposed.iter().filter(|(_, command)| matches!(command, Command::EndSession { .. })).count()
+        proposed
+            .iter()
+            .filter(|(_, command)| matches!(command, Command::EndSession { .. } | Command::EndSessions(_)))
+            .count()
     }
 
     /// The sequence numbers of the node's reports (observations) that were proposed.

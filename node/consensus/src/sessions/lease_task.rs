@@ -5,16 +5,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use pando_protocol::added::STORED_LEASES;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
 use pando_supervision::cluster::Node;
 use pando_supervision::command::EndProof;
-use pando_supervision::{Command, Done};
+use pando_supervision::{Cluster, Command, Done};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::leases::{Key, Leases};
+use super::grant_limit::GrantLimit;
+use super::growth::{LeaseAdvisor, LeaseGrowth};
+use super::leases::{Key, LATE_SHARE, Leases};
 use crate::control::{Control, Proof};
 
 /// The capacity of the lease task's queues. A lease renewal that finds its queue full is dropped, and the node soon
@@ -30,12 +35,17 @@ const MANY_NODES: usize = 200;
 /// confirms its leadership for lease renewals.
 const PROVE_EVERY: Duration = Duration::from_millis(15);
 
+/// Sessions end together if their ends are no further apart than the grown lease divided by this number. That is a
+/// little more than one beat.
+const TOGETHER_SHARE: u32 = 8;
+
 /// A handle to the lease task.
 #[derive(Debug, Clone)]
 pub struct LeaseTaskHandle {
     messages: mpsc::Sender<LeaseRequest>,
-    /// The length of a lease.
+    /// The configured length of a lease.
     pub lease: Duration,
+    pub(super) grants: GrantLimit,
 }
 
 enum LeaseRequest {
@@ -94,6 +104,7 @@ impl LeaseTaskHandle {
 pub struct LeaseTask {
     control: Control,
     lease: Duration,
+    growth: Option<LeaseGrowth>,
     messages: mpsc::Receiver<LeaseRequest>,
     obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
     stop: CancellationToken,
@@ -101,15 +112,20 @@ pub struct LeaseTask {
 
 impl LeaseTask {
     /// Creates the lease task and its handle. `obituaries` delivers the reports of guards that a session has ended. The
-    /// task trusts them, so each sender's certificate must already be checked.
+    /// task trusts them, so each sender's certificate must already be checked. Without `growth`, the size of the
+    /// cluster never changes the lease.
     pub fn new(
         control: Control,
         lease: Duration,
+        growth: Option<LeaseGrowth>,
         obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
         stop: CancellationToken,
     ) -> (Self, LeaseTaskHandle) {
         let (handle, messages) = mpsc::channel(MESSAGES_WAITING);
-        (Self { control, lease, messages, obituaries, stop }, LeaseTaskHandle { messages: handle, lease })
+        (
+            Self { control, lease, growth, messages, obituaries, stop },
+            LeaseTaskHandle { messages: handle, lease, grants: GrantLimit::new() },
+        )
     }
 
     /// Runs until `stop`. While this node leads, it tracks the leases. Otherwise it drops all requests.
@@ -134,11 +150,14 @@ impl LeaseTask {
     }
 
     async fn lead(&mut self, epoch: u64) {
-        let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
+        let sessions = self.sessions();
+        let mut leases = Leases::take_over(Instant::now(), self.lease, sessions);
+        let mut advisor = LeaseAdvisor::new(self.lease, self.growth);
+        let mut recording: Option<JoinHandle<()>> = None;
         let mut reconcile_at = Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
         let (proofs, mut proven) = mpsc::channel::<ProofResult>(1);
-        let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
+        let (ends, mut ended) = mpsc::channel::<(Vec<Key>, bool)>(MESSAGES_WAITING);
         let mut waiting: Vec<ReceivedBeat> = Vec::new();
         let mut is_proving = false;
         let mut is_alone = leadership.borrow().without_since.is_some();
@@ -151,25 +170,31 @@ impl LeaseTask {
             leases.detect_pause(now);
             if reconcile_at <= now {
                 reconcile_at = now + leases.longest_gap();
-                leases.reconcile(now, self.sessions());
+                let sessions = self.sessions();
+                leases.reconcile(Instant::now(), sessions);
+                if !is_alone && recording.as_ref().is_none_or(JoinHandle::is_finished) {
+                    recording = self.finding(&leases, &mut advisor).map(|command| self.record(epoch, command));
+                }
             }
             if search_at <= now {
                 // Extend all leases while this leader has no majority, because the leader may be cut off while the
                 // nodes are fine. Otherwise it would propose to end their sessions. Those proposals would be committed
                 // when the network heals, and would end the sessions of nodes that have just become reachable.
                 if leadership.borrow().without_since.is_some() {
-                    leases.renew_all(now);
+                    leases.renew_all(Instant::now());
                 }
-                for key in leases.overdue(now) {
+                let together = self.control.published.borrow().cluster.head.grown_lease / TOGETHER_SHARE;
+                if leases.next_end(together).is_some_and(|end| end <= now) {
+                    let overdue = leases.overdue(now);
                     // A session that is being ended must never be renewed. Otherwise its node would keep running its
                     // children while the cluster starts their replacements.
                     assert!(
-                        !leases.may_answer(&key, Duration::ZERO),
+                        overdue.iter().all(|(key, _)| !leases.may_answer(key, Duration::ZERO)),
                         "a session that is being ended still has a lease"
                     );
-                    self.end_session(epoch, key, ends.clone());
+                    self.end_sessions(epoch, overdue, ends.clone());
                 }
-                search_at = leases.next_end().map_or(reconcile_at, |end| end.min(reconcile_at));
+                search_at = leases.next_end(together).map_or(reconcile_at, |end| end.min(reconcile_at));
             }
             if !is_proving && !waiting.is_empty() && prove_at <= now {
                 let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
@@ -194,14 +219,16 @@ impl LeaseTask {
                     leases.detect_pause(Instant::now());
                     if proof.is_proven { self.answer_beats(&mut leases, proof); }
                 }
-                Some((key, is_over)) = ended.recv() => {
-                    if is_over { leases.remove(&key) } else { leases.not_ended(Instant::now(), &key) }
+                Some((keys, is_over)) = ended.recv() => {
+                    for key in &keys {
+                        if is_over { leases.remove(key) } else { leases.not_ended(Instant::now(), key) }
+                    }
                     search_at = now;
                 }
                 Some((obituary, reply)) = self.obituaries.recv() => self.record_obituary(obituary, reply, ends.clone()),
                 message = self.messages.recv() => match message {
                     Some(LeaseRequest::Beat(beat)) => if waiting.len() < MESSAGES_WAITING { waiting.push(beat) },
-                    Some(LeaseRequest::Granted(key)) => leases.granted(Instant::now(), key),
+                    Some(LeaseRequest::Granted(key)) => self.start_lease(&mut leases, key),
                     Some(LeaseRequest::Ages(reply)) => _ = reply.send(leases.ages(Instant::now())),
                     Some(LeaseRequest::LastBeat(key, reply)) => _ = reply.send(leases.last_beat(&key)),
                     None => return,
@@ -211,13 +238,49 @@ impl LeaseTask {
         }
     }
 
-    /// Lists the sessions in the replicated state that still have a lease. Sessions marked `silent` are left out,
+    fn start_lease(&self, leases: &mut Leases, key: Key) {
+        let stored = self.control.published.borrow().cluster.session(&key.0, key.1).map(|session| session.lease);
+        if let Some(stored) = stored {
+            leases.follow(Instant::now(), key, stored);
+        }
+    }
+
+    /// The command that records a new lease for the cluster, or else which nodes are late, if the state differs.
+    fn finding(&self, leases: &Leases, advisor: &mut LeaseAdvisor) -> Option<Command> {
+        let (nodes, rules, grown) = {
+            let cluster = &self.control.published.borrow().cluster;
+            (cluster.nodes.clone(), cluster.head.rules, cluster.head.grown_lease)
+        };
+        if rules < STORED_LEASES.since {
+            return None;
+        }
+        let now = Instant::now();
+        let advised = advisor.advise(now, nodes.values().filter(|node| node.current.is_some()).count(), grown);
+        if advised != grown {
+            return Some(Command::AdviseLease(advised));
+        }
+        let change = |(name, node): (&NodeName, &Arc<Node>)| {
+            let key = (name.clone(), node.current?);
+            let is_late = leases.is_late(now, &key, self.lease.max(grown / LATE_SHARE))?;
+            (is_late != node.is_late).then_some((key.0, key.1, is_late))
+        };
+        let changes: Vec<_> = nodes.iter().filter_map(change).collect();
+        (!changes.is_empty()).then_some(Command::NoteLate(changes))
+    }
+
+    /// Proposes a finding. If that fails, the state still differs, and the next check finds it again.
+    fn record(&self, epoch: u64, command: Command) -> JoinHandle<()> {
+        let control = self.control.clone();
+        tokio::spawn(async move { _ = control.propose_in(epoch, command).await })
+    }
+
+    /// Lists the sessions in the replicated state, each with its stored lease. Sessions marked `silent` are left out,
     /// because their lease has expired and is never renewed.
-    fn sessions(&self) -> Vec<Key> {
+    fn sessions(&self) -> Vec<(Key, Duration)> {
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         let of = |(name, node): (&NodeName, &Arc<Node>)| {
             let leased = node.sessions.iter().filter(|(_, session)| !session.silent);
-            leased.map(|(id, _)| (name.clone(), *id)).collect::<Vec<Key>>()
+            leased.map(|(id, session)| ((name.clone(), *id), session.lease)).collect::<Vec<_>>()
         };
         nodes.iter().flat_map(of).collect()
     }
@@ -247,32 +310,35 @@ impl LeaseTask {
             let (node, session) = &key;
             // `try_send` drops the answer if the queue to the node is full. The node soon asks to renew its lease
             // again.
-            if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {
+            let Some(stored) = nodes.get(node).and_then(|node| node.sessions.get(session)) else {
                 _ = answer.try_send(LeaderWord::Over { session: *session });
-            } else if leases.may_answer(&key, answered_age) {
+                continue;
+            };
+            if stored.silent {
+                continue;
+            }
+            // The node may already count on a lease that was stored a moment ago.
+            leases.follow(Instant::now(), key.clone(), stored.lease);
+            if leases.may_answer(&key, answered_age) {
                 leases.answered(&key, arrived);
                 _ = answer.try_send(LeaderWord::Answer { session: *session, number });
             }
         }
     }
 
-    /// Proposes to end a session whose lease has expired. The command is valid only during this period of leadership,
-    /// `epoch`, because a later leader may have renewed the lease.
-    fn end_session(&self, epoch: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
+    /// Proposes to end the sessions whose leases have expired. The commands are valid only during this period of
+    /// leadership, `epoch`, because a later leader may have renewed the leases.
+    fn end_sessions(&self, epoch: u64, overdue: Vec<(Key, Duration)>, done: mpsc::Sender<(Vec<Key>, bool)>) {
         let control = self.control.clone();
         let lease = self.lease;
         drop(tokio::spawn(async move {
-            let (node, session) = key.clone();
-            if control.cluster().session(&node, session).is_none_or(|session| session.silent) {
-                _ = done.send((key, true)).await;
-                return;
+            let commands = commands_to_end(&control.cluster(), &overdue);
+            if !commands.is_empty() {
+                control.note_lease(lease).await;
             }
-            tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
-            control.note_lease(lease).await;
-            let proof = EndProof::of_lease(lease, control.cluster().head.rules);
-            let command = Command::EndSession { node, session, proof };
-            let outcome = control.propose_in(epoch, command).await;
-            _ = done.send((key, matches!(outcome, Ok(Ok(Done::Ended))))).await;
+            let outcomes = join_all(commands.into_iter().map(|command| control.propose_in(epoch, command))).await;
+            let is_over = outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(Done::Ended))));
+            _ = done.send((overdue.into_iter().map(|(key, _)| key).collect(), is_over)).await;
         }));
     }
 
@@ -280,7 +346,7 @@ impl LeaseTask {
         &self,
         obituary: Obituary,
         reply: oneshot::Sender<ObituaryReply>,
-        done: mpsc::Sender<(Key, bool)>,
+        done: mpsc::Sender<(Vec<Key>, bool)>,
     ) {
         let control = self.control.clone();
         let lease = self.lease;
@@ -294,10 +360,25 @@ impl LeaseTask {
             let is_over = matches!(outcome, Ok(Ok(Done::Ended)));
             _ = reply.send(if is_over { ObituaryReply::Recorded } else { ObituaryReply::NotLeader });
             if is_over {
-                _ = done.send((key, true)).await;
+                _ = done.send((vec![key], true)).await;
             }
         }));
     }
+}
+
+/// The commands that end those of the `overdue` sessions that have not ended yet.
+fn commands_to_end(cluster: &Cluster, overdue: &[(Key, Duration)]) -> Vec<Command> {
+    let mut ends = Vec::new();
+    for ((node, session), lease) in overdue {
+        if cluster.session(node, *session).is_some_and(|session| !session.silent) {
+            tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
+            ends.push((node.clone(), *session, EndProof::of_lease(*lease, cluster.head.rules)));
+        }
+    }
+    if ends.len() > 1 && cluster.head.rules >= STORED_LEASES.since {
+        return vec![Command::EndSessions(ends)];
+    }
+    ends.into_iter().map(|(node, session, proof)| Command::EndSession { node, session, proof }).collect()
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ mod deliveries;
 mod duplicates;
 #[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
 pub mod fixture;
+mod grant_limit;
+mod growth;
 mod lease_task;
 mod leases;
 mod route_feed;
@@ -25,7 +27,8 @@ mod sent;
 pub mod stream;
 
 pub use beats::forward_beat;
+pub use growth::LeaseGrowth;
 pub use lease_task::{LeaseTask, LeaseTaskHandle};
-pub use leases::{Leases, MARGIN};
+pub use leases::{LATE_SHARE, Leases, MARGIN};
 pub use sent::SentAssignments;
 pub use stream::{serve, serve_session};

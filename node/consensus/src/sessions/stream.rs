@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, SUSPECT_NODES};
+use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES, SUSPECT_NODES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::duplicates::{self, Duplicate};
+use super::grant_limit::GrantPermit;
 use super::lease_task::LeaseTaskHandle;
 use super::route_feed::RouteFeed;
 use super::sent::SentAssignments;
@@ -156,6 +157,7 @@ pub async fn serve_session(
         sent: None,
         sent_members: None,
         sent_rules: None,
+        sent_lease: None,
         sent_revoked: OrdMap::new(),
         twin_refusals: None,
         rules: None,
@@ -186,6 +188,8 @@ struct SessionStream {
     sent_members: Option<(u64, u64)>,
     /// The period of leadership in which the node was last told the cluster's version of the rules, and that version.
     sent_rules: Option<(u64, u32)>,
+    /// The lease that the node was last advised.
+    sent_lease: Option<Duration>,
     /// The revoked certificates of nodes that the node was last sent.
     sent_revoked: OrdMap<NodeName, u64>,
     /// The first and the last time in a row that the node was refused, because another process renews a session of its
@@ -238,7 +242,8 @@ struct PendingGrant {
     /// The period of leadership (epoch) in which the request arrived. The session may be granted only during that
     /// period.
     epoch: u64,
-    proof: oneshot::Receiver<bool>,
+    /// Waits for the turn of this grant, and then for the confirmation. It gives `None` if that fails.
+    proof: Pin<Box<dyn Future<Output = Option<GrantPermit>> + Send>>,
 }
 
 struct WaitingForPermit {
@@ -250,6 +255,7 @@ struct WaitingForPermit {
 enum ProposedMessage {
     Session {
         nonce: u64,
+        _permit: GrantPermit,
     },
     Observation {
         session: SessionId,
@@ -276,7 +282,7 @@ impl SessionStream {
                     self.submit_held(permit).await;
                     [None, None]
                 }
-                is_proven = next_proof(&mut self.pending_grant) => [self.grant(is_proven).await, None],
+                permit = next_proof(&mut self.pending_grant) => [self.grant(permit).await, None],
                 changed = leadership.changed() => if changed.is_ok() { [self.next_desired_state(), None] } else { return },
                 // Read the node's messages before checking for state changes, which never stop in a busy cluster and
                 // would starve them. A flood of messages could now starve the state changes instead. So after each
@@ -289,7 +295,7 @@ impl SessionStream {
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
-            let settings = [self.next_members(), self.next_rules(), self.next_revoked()];
+            let settings = [self.next_members(), self.next_rules(), self.next_revoked(), self.next_lease()];
             for answer in settings.into_iter().flatten().chain(answers.into_iter().flatten()).chain(self.next_routes())
             {
                 if self.outgoing.send(answer).await.is_err() {
@@ -372,7 +378,7 @@ impl SessionStream {
     /// request. When the majority returned, children would be assigned to sessions that the node gave up long ago.
     async fn handle_session_request(&mut self, request: SessionRequest) {
         if self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })) {
-            return; // The runner asks again with each beat.
+            return; // The runner repeats its request.
         }
         let epoch = self.control.leadership.borrow().epoch;
         // Note when the first copy of this request arrived. Its copies share a nonce.
@@ -385,7 +391,11 @@ impl SessionStream {
         match &mut self.pending_grant {
             Some(pending_grant) if pending_grant.epoch == epoch => pending_grant.request = request,
             _ => {
-                let proof = self.control.request_proof(Proof::NextHeartbeat).await;
+                let (control, grants) = (self.control.clone(), self.lease_task.grants.clone());
+                let proof = Box::pin(async move {
+                    let permit = grants.permit().await?;
+                    control.prove(Proof::NextHeartbeat).await.then_some(permit)
+                });
                 self.pending_grant = Some(PendingGrant { request, epoch, proof });
             }
         }
@@ -393,8 +403,9 @@ impl SessionStream {
 
     /// Proposes the session that the node has requested, unless another process may hold a session under the same name.
     /// If that is still unclear, it does nothing, because the node soon repeats its request.
-    async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
-        let PendingGrant { request, epoch, proof: _ } = self.pending_grant.take().filter(|_| is_proven)?;
+    async fn grant(&mut self, permit: Option<GrantPermit>) -> Option<LeaderWord> {
+        let PendingGrant { request, epoch, proof: _ } = self.pending_grant.take()?;
+        let permit = permit?;
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
         match duplicates::of(&self.control, &self.lease_task, &request, since).await {
@@ -417,14 +428,15 @@ impl SessionStream {
             "a runner must have at most one grant under way"
         );
         let reply = self.control.submit_in(epoch, command).await;
-        self.under_way.push_back((ProposedMessage::Session { nonce }, reply));
+        permit.spend();
+        self.under_way.push_back((ProposedMessage::Session { nonce, _permit: permit }, reply));
         None
     }
 
     /// Refuses the request of a second process. At first that may be the node itself, whose last beats were delayed. So
     /// it counts as a twin only once the other session has been renewed for a whole lease.
     fn refuse_twin(&mut self, request: &SessionRequest, why: String) -> LeaderWord {
-        let lease = self.lease_task.lease;
+        let lease = self.control.lease_in_use(self.lease_task.lease);
         let earlier = self.twin_refusals.filter(|(_, last)| last.elapsed() < lease);
         let first = earlier.map_or_else(Instant::now, |(first, _)| first);
         self.twin_refusals = Some((first, Instant::now()));
@@ -448,6 +460,27 @@ impl SessionStream {
         let epoch = self.control.leader_epoch().filter(|_| self.knows_suspect_nodes())?;
         let rules = self.control.published.borrow().cluster.head.rules;
         (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
+    }
+
+    /// The message with the lease for the size of the cluster, if that has changed. Followers send it too, because it
+    /// also tells a node without a session how rarely to ask and dial.
+    fn next_lease(&mut self) -> Option<LeaderWord> {
+        let published = self.control.published.borrow();
+        let (head, index) = (&published.cluster.head, published.applied?.index);
+        if self.rules?.min(head.rules) < STORED_LEASES.since {
+            return None;
+        }
+        let lease = head.grown_lease;
+        (self.sent_lease.replace(lease) != Some(lease)).then_some(LeaderWord::LeaseAdvice { index, lease })
+    }
+
+    /// The message for a grant. Only a node that knows stored leases gets a session with one.
+    fn announce_grant(&self, nonce: u64, session: SessionId) -> LeaderWord {
+        let stored = self.control.published.borrow().cluster.session(&self.node, session).map(|session| session.lease);
+        match stored.filter(|lease| !lease.is_zero()) {
+            Some(lease) => LeaderWord::GrantedFor { nonce, session, lease },
+            None => LeaderWord::Granted { nonce, session },
+        }
     }
 
     /// The message with the revoked certificates of nodes, if they have changed. Followers send it too, so that a node
@@ -530,14 +563,14 @@ impl SessionStream {
             (ProposedMessage::Session { .. }, Err(_)) => return [None, None],
         };
         match (proposed, outcome) {
-            (ProposedMessage::Session { nonce }, Ok(Done::Granted(session))) => {
+            (ProposedMessage::Session { nonce, .. }, Ok(Done::Granted(session))) => {
                 self.lease_task.granted((self.node.clone(), session)).await;
                 self.session = Some(session);
                 self.sent = None;
                 self.first_asked = None;
-                [Some(LeaderWord::Granted { nonce, session }), self.next_desired_state()]
+                [Some(self.announce_grant(nonce, session)), self.next_desired_state()]
             }
-            (ProposedMessage::Session { nonce }, Err(why)) => {
+            (ProposedMessage::Session { nonce, .. }, Err(why)) => {
                 [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
             }
             // Send the updated list of children to run before confirming the node's report. When the node gets the
@@ -651,6 +684,8 @@ fn in_place_of(observation: &Observation) -> Observation {
         | Observation::Stopping { path, .. } => {
             Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
         }
+        // The node takes the confirmation as a promise, so nothing else may stand in for this report.
+        Observation::Lease(lease) => Observation::Lease(*lease),
         Observation::Leaving => Observation::Leaving,
         Observation::Left => Observation::Left,
         Observation::Kept { .. } => Observation::Kept { sessions: Vec::new(), runs: Vec::new() },
@@ -678,11 +713,11 @@ async fn next_permit(held: &mut Option<WaitingForPermit>) -> Option<OwnedSemapho
     }
 }
 
-/// Waits for the check of this voter's leadership that a pending request for a session needs, and returns whether it
-/// succeeded. It never returns if no request is pending.
-async fn next_proof(pending_grant: &mut Option<PendingGrant>) -> bool {
+/// Waits for the check of this voter's leadership that a pending request for a session needs, and returns the permit
+/// for the grant if it succeeded. It never returns if no request is pending.
+async fn next_proof(pending_grant: &mut Option<PendingGrant>) -> Option<GrantPermit> {
     match pending_grant {
-        Some(pending_grant) => (&mut pending_grant.proof).await.unwrap_or(false),
+        Some(pending_grant) => (&mut pending_grant.proof).await,
         None => std::future::pending().await,
     }
 }

@@ -32,7 +32,9 @@ fn start(number: u64, session: SessionId) -> GuardInput {
 }
 
 fn renew(session: SessionId, kill_at: u64) -> GuardInput {
-    GuardInput::Node(ToGuard::Renew { session, kill_at: at(kill_at) })
+    let renewal =
+        Renewal { sent: at(kill_at.saturating_sub(1850)), beat: Duration::from_millis(200), kill_at: at(kill_at) };
+    GuardInput::Node(ToGuard::Renew { session, renewal })
 }
 
 fn ended(number: u64, how: EndedHow, killed: bool) -> FromGuard {
@@ -248,8 +250,6 @@ fn limited(limit: StopLimit) -> StartOrder {
 /// A guard whose run 1 has `limit` as its `stop_after` setting. The lease of 2 s was last renewed at 1000 ms.
 fn with_limit(limit: StopLimit) -> GuardRules {
     let mut rules = GuardRules::default();
-    let pace = ToGuard::Pace { lease: Duration::from_secs(2), beat: Duration::from_millis(200) };
-    rules.step(at(1000), GuardInput::Node(pace));
     rules.step(at(1000), renew(SESSION, 2850));
     rules.step(at(1000), GuardInput::Node(ToGuard::Start(limited(limit))));
     rules
@@ -314,5 +314,15 @@ fn only_a_run_that_may_run_twice_starts_without_a_session() {
         let actions = rules.step(at(3000), GuardInput::Node(ToGuard::Start(again.clone())));
         assert_eq!(actions, [GuardAction::Fork(again.clone())]);
         rules.step(at(3000), final_report(2));
+    }
+}
+
+#[test]
+fn a_longer_lease_does_not_postpone_a_limit_and_a_renewal_within_it_does() {
+    let mut rules = with_limit(LIMIT);
+    for sent in [2_000, 3_000] {
+        let renewal = Renewal { sent: at(sent), beat: Duration::from_millis(200), kill_at: at(61_850) };
+        rules.step(at(sent), GuardInput::Node(ToGuard::Renew { session: SESSION, renewal }));
+        assert_eq!(rules.next_deadline(), Some(at(sent).plus(LIMIT.after)));
     }
 }

@@ -80,6 +80,8 @@ struct ConnectionPool {
     urgent: Handle,
     credentials: Credentials,
     tuning: Tuning,
+    /// The factor on the timeouts of new connections of [`Lane::Session`].
+    stretch: watch::Sender<u32>,
     slots: Mutex<HashMap<(Lane, NodeName), Slot>>,
 }
 
@@ -94,6 +96,8 @@ struct Slot {
     /// When a caller last asked for the connection.
     used: Instant,
     state: DialState,
+    /// The factor on the timeouts with which the connection was dialled.
+    stretch: u32,
     /// The task that sends newer handshakes. It is `None` unless the node has answered the exchange of cluster ids.
     id_updates: Option<Updates>,
 }
@@ -122,6 +126,7 @@ impl Peers {
             urgent: Handle::current(),
             credentials,
             tuning: tuning.clone(),
+            stretch: watch::Sender::new(1),
             slots: Mutex::default(),
         }))
     }
@@ -214,6 +219,28 @@ impl Peers {
         }
     }
 
+    /// The factor on the timeouts of [`Lane::Session`]. The runner sets it to how many times its lease has grown, so that
+    /// a large cluster has fewer keep-alive packets, and no stall ends the connections before the leases.
+    pub fn session_stretch(&self) -> &watch::Sender<u32> {
+        &self.0.stretch
+    }
+
+    /// Waits until that factor has doubled or halved since the session's connection to a node was dialled. QUIC fixes
+    /// the timeouts in the handshake, so only a new connection can follow.
+    pub async fn until_session_is_outdated(&self, name: &NodeName) {
+        let dialled = self.slots().get(&(Lane::Session, name.clone())).map_or(1, |slot| slot.stretch);
+        _ = self.0.stretch.subscribe().wait_for(|now| *now >= dialled * 2 || now * 2 <= dialled).await;
+    }
+
+    /// Makes the next caller dial anew. The old connection closes when its last stream has ended.
+    pub fn retire(&self, lane: Lane, name: &NodeName) {
+        self.slots().retain(|key, slot| (key.0, &key.1) != (lane, name) || !matches!(slot.state, DialState::Up(_)));
+    }
+
+    fn stretch_of(&self, lane: Lane) -> u32 {
+        if lane == Lane::Session { *self.0.stretch.borrow() } else { 1 }
+    }
+
     /// Closes every connection; later requests dial anew.
     pub fn close(&self) {
         for (_, slot) in self.slots().drain() {
@@ -256,7 +283,15 @@ impl Peers {
         let state = DialState::Dialling(receiver.clone());
         slots.insert(
             key,
-            Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state, id_updates: None },
+            Slot {
+                address: address.to_owned(),
+                failures,
+                refused,
+                used: Instant::now(),
+                state,
+                stretch: self.stretch_of(lane),
+                id_updates: None,
+            },
         );
         let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
@@ -289,7 +324,9 @@ impl Peers {
         let cluster_id_check = self.cluster_id_check();
         let identity = pool.credentials.now();
         let mut endpoint = pool.endpoint.clone();
-        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
+        let [idle, keep_alive, dial] =
+            [pool.tuning.idle, pool.tuning.keep_alive, pool.tuning.dial].map(|time| time * self.stretch_of(lane));
+        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &Tuning { idle, keep_alive, ..pool.tuning });
         let identity = &identity;
         let endpoint = &endpoint;
         let attempt = |address: String| async move {
@@ -297,7 +334,7 @@ impl Peers {
                 tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
             }
             let checked = async {
-                let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
+                let dialled = quic::dial(endpoint, &address, &identity.server_name(name), dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
                 pool.credentials.revoked_nodes().check(name, || peer_made_at(&connection))?;
                 let ends = ConnectionEnds { own: identity.name().clone(), peer: name.clone(), has_dialled: true };

@@ -13,6 +13,7 @@ use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
 use pando_protocol::client::identity::{Identity, PeerName, peer_made_at};
 use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::message::Channel;
+use pando_protocol::session::MAX_STORED_LEASE;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -127,7 +128,10 @@ impl<S: Streams> Server<S> {
         }
         let purpose = Purpose::of(&incoming);
         let identity = self.credentials.now();
-        let Some(connection) = handshake(incoming, &identity, &self.tuning).await else { return };
+        // The runner chooses the timeouts of its session, because they follow its lease. QUIC takes the shorter idle time.
+        let of_session = Tuning { idle: MAX_STORED_LEASE, keep_alive: MAX_STORED_LEASE, ..self.tuning };
+        let tuning = if purpose == Some(Purpose::Session) { &of_session } else { &self.tuning };
+        let Some(connection) = handshake(incoming, &identity, tuning).await else { return };
         drop(permit);
         let Some(peer) = authenticate(&connection, purpose, identity.cluster()) else { return };
         if peer.node().is_none() {

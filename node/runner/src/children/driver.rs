@@ -1,6 +1,8 @@
 //! The task behind [`ChildProcesses`](super::ChildProcesses). It turns orders into messages for the guard, and the
 //! guard's messages into events.
 
+mod handover;
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use pando_protocol::ids::Incarnation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+pub use self::handover::{FreezeReply, FrozenChildren, SavedChildren};
 use super::guard_link::{Buffer, GuardLink};
 use super::guard_queue::GuardQueue;
 use super::preparing::{PreparedRun, PreparingRuns};
@@ -41,6 +44,7 @@ enum DriverEnd {
     Goes,
     GuardGone,
     NodeGone,
+    Frozen(FreezeReply),
 }
 
 /// The state of the task that talks to the guard.
@@ -65,17 +69,25 @@ pub struct ChildDriver {
 }
 
 impl ChildDriver {
-    /// Starts the guard and waits until it is up.
+    /// Starts the guard and waits until it is up. After a handover, this takes over the guard and its runs instead.
     pub async fn launch(
-        options: ChildOptions,
+        mut options: ChildOptions,
         orders: mpsc::UnboundedReceiver<ChildOrder>,
         renewals: mpsc::UnboundedReceiver<ChildOrder>,
         events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         let sockets = clear_folders(&options).await.map_err(cannot("make the folder of the sockets of workers"))?;
-        let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
-        let guard = options.machine.start_guard(&options, theirs)?;
+        let mut handed_over = options.handed_over.take();
+        let (ours, guard) = match &mut handed_over {
+            Some((saved, inherited)) => {
+                saved.adopt_guard(&options, inherited).map_err(cannot("take over the guard"))?
+            }
+            None => {
+                let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
+                (ours, options.machine.start_guard(&options, theirs)?)
+            }
+        };
         let (report, reports) = mpsc::unbounded_channel();
         let configuration = configuration(&options);
         let lock = options.lock.share().map_err(cannot("share the lock with the guard"))?;
@@ -98,7 +110,10 @@ impl ChildDriver {
             left: false,
             killed_guard: false,
         };
-        runs.introduce(lock).await?;
+        match handed_over {
+            Some((saved, inherited)) => runs.resume(saved, inherited).map_err(cannot("take over the children"))?,
+            None => runs.introduce(lock).await?,
+        }
         Ok(runs)
     }
 
@@ -127,6 +142,7 @@ impl ChildDriver {
                     let _ = done.send(());
                 }
             }
+            DriverEnd::Frozen(reply) => self.freeze(reply),
             DriverEnd::GuardGone => self.lose_guard().await,
             // Dropping the driver closes the guard's socket. The guard then kills the children and reports the node as
             // dead.
@@ -187,6 +203,9 @@ impl ChildDriver {
             // The guard is gone. The next read from its socket reports that.
             DriverInput::Sent(Err(_)) => self.outbox.clear(),
             DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.handle_order(renewal),
+            DriverInput::Order(Some(ChildOrder::Freeze(reply))) if self.can_hand_over() => {
+                return Some(DriverEnd::Frozen(reply));
+            }
             DriverInput::Order(Some(order)) => {
                 // Lease renewals have their own queue. Handle the waiting ones first, because this order may depend on
                 // one: the guard refuses a start under a session that was not renewed yet.
@@ -236,8 +255,8 @@ impl ChildDriver {
                 // The caller may have stopped waiting for the reply.
                 let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
             }
-            ChildOrder::Renew(session, kill_at) => {
-                self.outbox.push_small(&ToGuard::Renew { session, kill_at });
+            ChildOrder::Renew(session, renewal) => {
+                self.outbox.push_small(&ToGuard::Renew { session, renewal });
             }
             ChildOrder::EndSession(session) => self.outbox.push_small(&ToGuard::EndSession { session }),
             ChildOrder::SetVoters(voters) => {
@@ -252,6 +271,8 @@ impl ChildDriver {
                 self.killed_guard = true;
                 self.guard.kill();
             }
+            // The runs cannot be handed over at this moment. The dropped reply says so.
+            ChildOrder::Freeze(_) => {}
             ChildOrder::Shutdown { grace, reply } => {
                 self.leaving.push(reply);
                 self.table.stop_all(grace, &mut self.outbox);
@@ -290,8 +311,11 @@ impl ChildDriver {
 async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
     let data = options.data.clone();
     let mark = options.mark.clone();
+    let has_runs = options.handed_over.is_some();
     let clear = move || {
-        own_folder::discard_leftovers(&data.join("work"));
+        if !has_runs {
+            own_folder::discard_leftovers(&data.join("work"));
+        }
         SocketFolder::open(&data, &mark)
     };
     DiskThreads::Bulk.run(clear).await

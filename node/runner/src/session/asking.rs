@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
-use pando_protocol::ids::SessionId;
+use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
 
 use super::{Facts, HeldSession, Runner, SessionState};
@@ -33,6 +33,12 @@ pub(super) struct PendingSession {
     /// The nonces of earlier session requests, which got no answer in time but may still get one.
     earlier: VecDeque<u64>,
     late: Option<Box<LateGrant>>,
+    /// The pause after the last request, without its jitter. It doubles with each request.
+    pause: Duration,
+    /// The earliest time of the next request.
+    next: Option<BootTime>,
+    /// The voter that has announced itself as the leader.
+    leader: Option<NodeName>,
 }
 
 /// A session that the leader granted so late that little or nothing of its lease is left. The node uses it only after
@@ -58,7 +64,33 @@ impl PendingSession {
     /// gone. If they linger, it requests one anyway from `not_before` on, provided that the guard has sent them
     /// SIGKILL. The guard shows that by answering a ping with a higher number than `after_ping`.
     pub(super) fn after_session(nonce: u64, not_before: BootTime, after_ping: u64) -> Self {
-        Self { nonce, first: None, not_before, after_ping, earlier: VecDeque::new(), late: None }
+        Self {
+            nonce,
+            first: None,
+            not_before,
+            after_ping,
+            earlier: VecDeque::new(),
+            late: None,
+            pause: Duration::ZERO,
+            next: None,
+            leader: None,
+        }
+    }
+
+    /// Ends the pause between two requests, because a new connection or a new leader may bring an answer.
+    pub(super) fn ask_afresh(&mut self, leader: Option<NodeName>) {
+        (self.pause, self.next, self.leader) = (Duration::ZERO, None, leader);
+    }
+
+    /// Gives the request a new nonce if it has been unanswered for half a lease. The node repeats the request with the
+    /// same nonce, and cannot tell which copy a grant answers. So it must count the lease from the first copy, and with
+    /// an old nonce the lease would be nearly over on arrival.
+    fn replace_old_nonce(&mut self, now: BootTime, lease: Duration, random: fn() -> u64) {
+        if self.first.take_if(|first| now.since(*first) > lease / 2).is_some() {
+            self.earlier.truncate(EARLIER_NONCES - 1);
+            self.earlier.push_front(self.nonce);
+            self.nonce = random();
+        }
     }
 }
 
@@ -68,28 +100,31 @@ impl<P: Processes> Runner<P> {
         if self.beat_for_late_grant(now) {
             return;
         }
-        let left = self.left();
+        let (left, times) = (self.left(), self.times_in_use());
         let SessionState::Asking(asking) = &mut self.state else { return };
         let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_ping);
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
         }
-        // Give the session request a new nonce if it has been unanswered for half a lease. The node repeats the request
-        // with the same nonce, and cannot tell which copy a grant answers. So it must count the lease from the first
-        // copy, and with an old nonce the lease would be nearly over on arrival.
-        if asking.first.is_some_and(|first| now.since(first) > self.times.lease / 2) {
-            asking.earlier.truncate(EARLIER_NONCES - 1);
-            asking.earlier.push_front(asking.nonce);
-            asking.nonce = (self.random)();
-            asking.first = None;
+        if asking.next.is_some_and(|next| now < next) {
+            return;
         }
+        // The known leader has had its chance once the pauses have reached their full length.
+        asking.leader.take_if(|_| asking.pause >= times.leader_timeout());
+        asking.pause = (asking.pause * 2).max(times.beat).min(times.leader_timeout());
+        let jitter = asking.pause / 2 * ((self.random)() % 100) as u32 / 100;
+        asking.next = Some(now.plus(asking.pause / 2 + jitter));
+        asking.replace_old_nonce(now, times.lease, self.random);
         asking.first.get_or_insert(now);
         let proven_over = self.record.sessions().into_iter().filter(|session| !left.contains(session)).collect();
         let stopped = self.record.stopped();
         let Facts { node, address, role, labels, slots, pid } = self.facts.clone();
         let request =
             SessionRequest { node, nonce: asking.nonce, address, role, labels, slots, pid, proven_over, stopped };
-        self.voters.broadcast(&RunnerWord::Ask(request));
+        match &asking.leader {
+            Some(leader) => self.voters.send_to(leader, &RunnerWord::Ask(request)),
+            None => self.voters.broadcast(&RunnerWord::Ask(request)),
+        }
     }
 
     /// If a session was granted too late to use at once, this asks the leader to renew its lease, and returns true.
@@ -101,8 +136,10 @@ impl<P: Processes> Runner<P> {
             return false;
         }
         let Some(late) = &mut asking.late else { return false };
-        let SentBeat { number, answered, answered_age } = late.lease.beat(now);
-        self.voters.broadcast(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+        if late.lease.is_beat_due(now) {
+            let SentBeat { number, answered, answered_age } = late.lease.beat(now);
+            self.voters.broadcast(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+        }
         true
     }
 
@@ -113,7 +150,8 @@ impl<P: Processes> Runner<P> {
         let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(event)) };
         let Some(late) = slot else { return Ok(Some(event)) };
         match event {
-            VoterEvent::Message(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
+            VoterEvent::Message(_, LeaderWord::Granted { session, .. } | LeaderWord::GrantedFor { session, .. })
+                if session == late.id => {}
             VoterEvent::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
             VoterEvent::Message(_, LeaderWord::Desired(_)) | VoterEvent::Changed(..) => late.orders.push(event),
             VoterEvent::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
@@ -136,8 +174,13 @@ impl<P: Processes> Runner<P> {
 
     /// Handles the leader's grant of a session. If it answers the current request, the session begins. If it answers an
     /// older request, the node first asks to renew the lease. A node that shuts down declines the session.
-    pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
+    ///
+    /// `stored` is the lease that the grant names, or else zero.
+    pub(super) fn granted(&mut self, nonce: u64, id: SessionId, stored: Duration) {
         let now = self.processes.now();
+        if let SessionState::Asking(asking) = &mut self.state {
+            asking.replace_old_nonce(now, self.times.grown_to(stored).lease, self.random);
+        }
         if let SessionState::Asking(asking) = &mut self.state
             && let Some(position) = asking.earlier.iter().position(|earlier| *earlier == nonce)
             && asking.late.is_none()
@@ -147,7 +190,7 @@ impl<P: Processes> Runner<P> {
             // The grant answers an old request, so the session may be used only after a lease renewal. Create a
             // placeholder lease to track that renewal. It begins 1 ms in the past, because the renewal request is sent
             // right now, and counts only if it is later than the lease's start.
-            let lease = Lease::granted(self.times.lease, now.minus(Duration::from_millis(1)));
+            let lease = Lease::granted(self.times, stored, now.minus(Duration::from_millis(1)));
             asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
             self.beat_for_late_grant(now);
             return;
@@ -158,7 +201,7 @@ impl<P: Processes> Runner<P> {
             }
             SessionState::Held(_) => None,
         };
-        let lease = asked.map(|asked| Lease::granted(self.times.lease, asked)).filter(|lease| !lease.is_over(now));
+        let lease = asked.map(|asked| Lease::granted(self.times, stored, asked)).filter(|lease| !lease.is_over(now));
         match lease {
             Some(lease) => self.begin(id, lease),
             None => self.decline(nonce, id),
@@ -176,11 +219,11 @@ impl<P: Processes> Runner<P> {
         self.has_begun = true;
         self.guard.expect_fence(id, lease.kill_at());
         self.guard.sent_kill_time(self.processes.now());
-        self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
+        self.processes.order(ChildOrder::Renew(id, lease.renewal()));
         tracing::info!(session = %id, "a session is granted");
         self.refusal = None;
         let (runs, adoption) = std::mem::take(&mut self.survivors).hand_over();
-        self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.times, lease, runs, adoption)));
+        self.state = SessionState::Held(Box::new(HeldSession::begun(id, lease, runs, adoption)));
         debug_assert!(
             self.own_sessions().iter().all(|session| self.record.sessions().contains(session)),
             "the record must name every session that may still have processes"

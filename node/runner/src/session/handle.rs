@@ -7,7 +7,8 @@ use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::spec::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Runner, SessionState};
+use super::{HandoverControl, Runner, SessionState};
+use crate::lease::Lease;
 use crate::lease::loss::LeaseLosses;
 use crate::messages::{ChildOrder, Processes, SignalReply, Signalled};
 
@@ -23,6 +24,8 @@ pub struct Presence {
     pub children: usize,
     /// The longest time that the lease has gone without a renewal in the last minute.
     pub lease_age: Option<Duration>,
+    /// The length of the lease of the current session.
+    pub lease: Option<Duration>,
     /// The number of leases that this process has lost, by reason.
     pub losses: LeaseLosses,
 }
@@ -32,6 +35,8 @@ pub struct Presence {
 pub struct RunnerHandle {
     requests: mpsc::Sender<SignalRequest>,
     presence: watch::Receiver<Presence>,
+    /// Begins a handover, and shows its progress.
+    pub handover: HandoverControl,
 }
 
 /// A request to send a signal to a child.
@@ -47,7 +52,7 @@ impl RunnerHandle {
     pub(super) fn new() -> (Self, mpsc::Receiver<SignalRequest>, watch::Sender<Presence>) {
         let (requests, asked) = mpsc::channel(REQUESTS_WAITING);
         let (sender, presence) = watch::channel(Presence::default());
-        (Self { requests, presence }, asked, sender)
+        (Self { requests, presence, handover: HandoverControl::default() }, asked, sender)
     }
 
     /// The current session, and the number of running children.
@@ -78,14 +83,15 @@ impl<P: Processes> Runner<P> {
     }
 
     pub(super) fn publish_presence(&self) {
-        let (children, lease_age) = match &self.state {
-            SessionState::Held(session) => (session.runs.count(), Some(session.lease.recent_peak_age())),
+        let (children, lease) = match &self.state {
+            SessionState::Held(session) => (session.runs.count(), Some(&session.lease)),
             SessionState::Asking(_) => (self.survivors.runs.count(), None),
         };
         self.presence.send_replace(Presence {
             session: self.session(),
             children,
-            lease_age,
+            lease_age: lease.map(Lease::recent_peak_age),
+            lease: lease.map(Lease::length),
             losses: self.losses.clone(),
         });
     }

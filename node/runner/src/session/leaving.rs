@@ -73,11 +73,9 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else { return };
         let Some(leaving) = &mut session.leaving else { return };
         let took = now.since(leaving.since);
-        let timeout = self.times.lease / 2;
+        let timeout = session.lease.times().lease / 2;
         let is_unconfirmed = took >= timeout && session.outbox.holds(leaving.leaving_number);
-        // Check whether the lease has gone without a renewal for `timeout`. A lease ends one lease length after its
-        // last renewal, so the time since that renewal is `now + length - end`.
-        let is_unanswered = now.plus(self.times.lease).since(session.lease.end()) >= timeout;
+        let is_unanswered = session.lease.age(now) >= timeout;
         if leaving.stops_alone || !(is_unconfirmed || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
             return;
         }

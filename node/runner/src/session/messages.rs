@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pando_node_guard::{BootTime, FENCE_MARGIN};
+use pando_node_guard::BootTime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
 
@@ -31,8 +31,11 @@ impl<P: Processes> Runner<P> {
                 // Resend unconfirmed reports only to voters whose send queue is empty. In any other queue the original
                 // may still be waiting, and a copy would only queue behind it.
                 let idle = self.voters.idle();
-                session.send_beat(&self.voters, now);
-                for (number, observation) in session.outbox.overdue(now, self.times.beat) {
+                if session.lease.is_beat_due(now) {
+                    session.send_beat(&self.voters, now);
+                }
+                session.send_holds(&self.voters);
+                for (number, observation) in session.outbox.overdue(now, session.lease.times().beat) {
                     let to = idle
                         .iter()
                         .filter(|voter| session.is_for(&observation, voter, now))
@@ -50,7 +53,10 @@ impl<P: Processes> Runner<P> {
         match event {
             VoterEvent::Connected(voter) => {
                 match &mut self.state {
-                    SessionState::Asking(_) => self.beat(),
+                    SessionState::Asking(asking) => {
+                        asking.ask_afresh(None);
+                        self.beat();
+                    }
                     SessionState::Held(session) => session.resend_unconfirmed(&self.voters, &voter),
                 }
                 Ok(())
@@ -70,15 +76,24 @@ impl<P: Processes> Runner<P> {
     }
 
     fn handle_leader_message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
-        if let LeaderWord::Granted { nonce, session } = message {
+        if let LeaderWord::Granted { nonce, session } | LeaderWord::GrantedFor { nonce, session, .. } = message {
             if self.is_granted_again(nonce, session) {
                 return Err(RunnerError::WentBack("it grants a session number for the second time"));
             }
-            self.granted(nonce, session);
+            let stored = if let LeaderWord::GrantedFor { lease, .. } = message { lease } else { Duration::ZERO };
+            self.granted(nonce, session, stored);
             return Ok(());
         }
         if let LeaderWord::Rules(rules) = message {
             self.rules = rules;
+            // Each new leader sends this message, so it shows whom to ask.
+            if let SessionState::Asking(asking) = &mut self.state {
+                asking.ask_afresh(Some(voter.clone()));
+            }
+        }
+        if let LeaderWord::LeaseAdvice { index, lease } = message {
+            self.learn_advice(index, lease);
+            return Ok(());
         }
         if let LeaderWord::Members(members) = message {
             self.voters.learn(members);
@@ -120,13 +135,13 @@ impl<P: Processes> Runner<P> {
         }
         match message {
             LeaderWord::Answer { session: id, number } if id == session.id => {
-                if let Some(end) = session.lease.answered(number) {
-                    if session.is_led_from_the_past(&voter, self.processes.now(), self.times.lease) {
+                if session.lease.answered(number).is_some() {
+                    if session.is_led_from_the_past(&voter, self.processes.now(), session.lease.times().lease) {
                         return Err(RunnerError::WentBack("the leader's log ends before an order that this node has"));
                     }
                     session.renewed_at = Some(self.processes.now());
                     self.guard.sent_kill_time(self.processes.now());
-                    self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
+                    self.processes.order(ChildOrder::Renew(id, session.lease.renewal()));
                     let ping = self.guard.ping(self.processes.now());
                     self.processes.order(ChildOrder::PingGuard(ping));
                     self.was_renewed = true;
@@ -137,6 +152,9 @@ impl<P: Processes> Runner<P> {
                 session.mail.applied(through);
                 session.is_known |= through > 0;
                 let now = self.processes.now();
+                if session.lease.applied(through) {
+                    session.send_beat(&self.voters, now);
+                }
                 session.send_settlements(&self.voters, now);
                 if let Some(holds) = session.mail.holds_workers() {
                     self.processes.order(ChildOrder::HoldWorkers(holds));
@@ -173,6 +191,8 @@ impl<P: Processes> Runner<P> {
             | LeaderWord::Hands { .. } => {}
             LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // The stream's reader has already assembled these.
             LeaderWord::Granted { .. }
+            | LeaderWord::GrantedFor { .. }
+            | LeaderWord::LeaseAdvice { .. }
             | LeaderWord::Refused { .. }
             | LeaderWord::Twin { .. }
             | LeaderWord::Members(_)
@@ -220,8 +240,7 @@ impl HeldSession {
     }
 
     /// Sends a request to renew the lease. While the leader answers, most requests go only to it, so that a thousand
-    /// nodes cost the other voters little. Also tells all voters the newest delivery that this node has received
-    /// ([`RunnerWord::Holds`]), if that has changed.
+    /// nodes cost the other voters little.
     fn send_beat(&mut self, voters: &Voters, now: BootTime) {
         let leader = self.leads(now).cloned();
         let SentBeat { number, answered, answered_age } = self.lease.beat(now);
@@ -231,8 +250,13 @@ impl HeldSession {
             Some(leader) if !is_for_all => voters.send_to(&leader, &message),
             _ => voters.broadcast(&message),
         }
+        self.last_holds.take_if(|_| is_for_all);
+    }
+
+    /// Tells all voters the newest delivery that this node has received, if that has changed.
+    fn send_holds(&mut self, voters: &Voters) {
         let holds = self.holds();
-        if is_for_all || self.last_holds.as_ref() != Some(&holds) {
+        if self.last_holds.as_ref() != Some(&holds) {
             voters.broadcast(&holds);
             self.last_holds = Some(holds);
         }
@@ -284,7 +308,8 @@ impl HeldSession {
         // nodes would send their renewal requests to all voters, which would make an overload worse.
         let age = self.lease.age(now);
         let silence = self.renewed_at.map_or(age, |at| now.since(at));
-        self.leader.as_ref().filter(|_| silence < self.leader_timeout && age < self.leader_timeout * 3)
+        let timeout = self.lease.times().leader_timeout();
+        self.leader.as_ref().filter(|_| silence < timeout && age < timeout * 3)
     }
 
     /// The voter to which a report goes, or `None` to send it to all voters because the leader is unknown or silent.

@@ -48,7 +48,7 @@ impl<P: Processes> Runner<P> {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
             let HeldSession { id, lease, mut runs, outbox, adoption, .. } = *session;
-            runs.note_last_renewal(lease.end().minus(self.times.lease), self.times);
+            runs.note_last_renewal(lease.renewal());
             let unconfirmed: Vec<Observation> =
                 outbox.unconfirmed().map(|(_, observation)| observation.clone()).collect();
             self.survivors = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
@@ -64,7 +64,7 @@ impl<P: Processes> Runner<P> {
         let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
         let is_guard_late = self.guard.is_late(now);
         let (reason, why) =
-            Circumstances { lease: self.times.lease, pause, ran_out, is_guard_late, unreachable, voters, disk }
+            Circumstances { lease: session.lease.length(), pause, ran_out, is_guard_late, unreachable, voters, disk }
                 .diagnose();
         tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
         *self.losses.entry(reason).or_default() += 1;

@@ -199,7 +199,11 @@ fn run_of(observation: &Observation) -> Option<(&Path, Incarnation)> {
         | Observation::Stopping { path, incarnation }
         | Observation::WorkerReady { path, incarnation, .. } => Some((path, *incarnation)),
         Observation::Restarted(restart) => Some((&restart.path, restart.incarnation)),
-        Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
+        Observation::Leaving
+        | Observation::Left
+        | Observation::Kept { .. }
+        | Observation::Settled(_)
+        | Observation::Lease(_) => None,
     }
 }
 

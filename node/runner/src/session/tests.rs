@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use pando_node_guard::messages::FromGuard;
+use pando_node_guard::messages::{FromGuard, ToGuard};
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
@@ -23,6 +23,7 @@ use crate::record::scope;
 mod cut_off;
 mod going_back;
 mod guard;
+mod lease_length;
 mod leaving;
 mod mail;
 mod sessions;
@@ -111,7 +112,7 @@ impl Processes for SimulatedProcesses {
             ChildOrder::Kill(incarnation) => self.note(Order::Kill(incarnation.0)),
             ChildOrder::Deliver(all) => self.note(Order::Hand(all.iter().map(|delivery| delivery.number).collect())),
             ChildOrder::HoldWorkers(holds) => self.note(Order::HoldWorkers(holds)),
-            ChildOrder::Renew(session, kill_at) => self.renew(session, kill_at),
+            ChildOrder::Renew(session, renewal) => self.renew(session, renewal.kill_at),
             ChildOrder::EndSession(session) => {
                 *self.kill_at.lock().unwrap() = None;
                 self.note(Order::EndSession(session));
@@ -123,7 +124,6 @@ impl Processes for SimulatedProcesses {
             ChildOrder::Fence(scope) => self.note(Order::Fence(scope)),
             ChildOrder::Withdraw(incarnation) => self.note(Order::Withdraw(incarnation.0)),
             ChildOrder::KillGuard => self.note(Order::KillGuard),
-            ChildOrder::SendToGuard(ToGuard::Pace { .. }) => {}
             ChildOrder::SendToGuard(ToGuard::Limit { run, session, limit }) => {
                 self.note(Order::Limit(run.incarnation.0, session, limit.grace));
             }
@@ -177,11 +177,11 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
         let (to_follower, at_follower) = mpsc::channel(1_000);
         let voters = Voters::new(BTreeMap::from([(leader(), to_leader), ("n8".parse().unwrap(), to_follower)]));
         let record = SessionRecord::open(folder.path(), scope::tests::example_scope()).unwrap();
-        let pace = LeaseTimes { beat, lease: LEASE };
+        let pace = LeaseTimes { beat, lease: LEASE, may_grow: true };
         let (runner, _handle) = Runner::new(facts, pace, voters, processes, record, another);
         let stop = CancellationToken::new();
         let feeds = Feeds { voter_events, children, stop_requested: stop.clone(), stop: stop.clone() };
-        let running = Some(tokio::spawn(runner.run(feeds)));
+        let running = Some(tokio::spawn(async { runner.run(feeds).await.map(drop) }));
         let answers = true;
         test(&mut World {
             messages,

@@ -26,9 +26,11 @@ pub(super) enum Route {
 impl VoterLink {
     pub(super) async fn open(&self, route: &Route, channel: Channel) -> io::Result<Stream> {
         let (mut writer, reader) = match route {
-            Route::Direct => self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await?,
+            Route::Direct => {
+                self.peers.open(Lane::Session, channel, &self.name, &self.address, self.stretched(self.dial)).await?
+            }
             Route::Via(via, address) => {
-                detour::open(&self.peers, (via, address), &self.name, channel, self.dial * 2).await?
+                detour::open(&self.peers, (via, address), &self.name, channel, self.stretched(self.dial) * 2).await?
             }
         };
         if channel == Channel::Session && !writer.is_for_version_1() {
@@ -43,7 +45,7 @@ impl VoterLink {
             Route::Direct => (&self.name, &self.address),
             Route::Via(via, address) => (via, address),
         };
-        self.peers.connection(Lane::Session, name, address, self.dial).await
+        self.peers.connection(Lane::Session, name, address, self.stretched(self.dial)).await
     }
 
     /// Opens the stream for lease renewals to this voter by a detour, which means that another voter relays it. All
@@ -90,8 +92,8 @@ impl VoterLink {
 
     async fn direct_again(&self) -> (Route, Stream) {
         loop {
-            sleep(REDIAL).await;
-            if self.peers.round_trip(Lane::Session, &self.name, &self.address, self.dial).await
+            sleep(self.stretched(REDIAL)).await;
+            if self.peers.round_trip(Lane::Session, &self.name, &self.address, self.stretched(self.dial)).await
                 && let Ok(lease) = self.open(&Route::Direct, Channel::Lease).await
             {
                 return (Route::Direct, lease);
@@ -108,12 +110,12 @@ impl VoterLink {
     /// Few renewals go to a Raft follower, so the route to a follower is rarely tested.
     async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
         loop {
-            sleep(self.dial / 4).await;
+            sleep(self.stretched(self.dial) / 4).await;
             self.beats.notified().await;
             let found = tokio::select! {
                 biased;
                 Ok(_) = self.open(route, Channel::Lease) => None,
-                found = sleep(self.dial / 4).then(|()| self.find_detour()) => found,
+                found = sleep(self.stretched(self.dial) / 4).then(|()| self.find_detour()) => found,
             };
             if let Some(other) = found.filter(|(other, _)| other != route) {
                 return other;
@@ -132,7 +134,7 @@ impl VoterLink {
             if std::mem::replace(&mut seen, now) != now {
                 self.unacknowledged.store(0, Ordering::Relaxed);
                 since = Instant::now();
-            } else if since.elapsed() >= self.dial / 2 {
+            } else if since.elapsed() >= self.stretched(self.dial) / 2 {
                 // Start to search for a route through another voter now. QUIC would report the dead connection only
                 // after the lease has run out.
                 self.silence.notify_waiters();

@@ -78,6 +78,7 @@ impl Transition<'_> {
             skip_numbers(&mut saved, &own, skipped_seconds);
             advance_time(&mut own, saved.head.now);
             saved.head.was_restored = own.follows(RULES_8);
+            saved.head.grown_lease = own.head.grown_lease;
             merged(saved, own)
         });
         let text =

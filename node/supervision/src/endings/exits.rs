@@ -77,7 +77,7 @@ impl Transition<'_> {
         let class = cause.class;
         count_unready_run(self, path, &run, class);
         if spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained) {
-            self.agenda.add(FollowUp::MatchNodes);
+            self.agenda.add(FollowUp::MatchNode(run.node.clone()));
         }
         // An exit is charged at most once, to a message or to a restart budget. If it matches an `on_exit` rule with
         // `stop` or `escalate`, that rule decides, and the worker's messages are not charged.
@@ -279,9 +279,13 @@ impl Transition<'_> {
     fn stopped(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, start_delay: Duration) {
         match run.stopping {
             // A temporary child that has started must not run again. If it never started, it may still start elsewhere.
-            Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect)
-                if is_temporary(&self.cluster, path) && has_begun(run) =>
-            {
+            Some(
+                StopReason::Shutdown
+                | StopReason::Drain
+                | StopReason::Move
+                | StopReason::Disconnect
+                | StopReason::Handover,
+            ) if is_temporary(&self.cluster, path) && has_begun(run) => {
                 self.cut_short(path, cause);
             }
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {

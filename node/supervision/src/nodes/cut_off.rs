@@ -104,7 +104,7 @@ impl Transition<'_> {
         if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
             return;
         }
-        for (_, path) in self.cluster.placement.waiting().clone() {
+        for path in self.candidates_to_return(name) {
             let is_here = self.cluster.copy_of(&path).is_some_and(|copy| copy.node == *name);
             let has_no_reservation =
                 || self.cluster.process(&path).is_some_and(|process| process.reservation.is_none());

@@ -1,5 +1,7 @@
 //! Implements `count = "every_node"`, which runs one child on each suitable node. Each child is named after its node.
 
+use std::collections::BTreeSet;
+
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::{ChildSpec, Work};
 
@@ -10,24 +12,39 @@ use crate::state::transition::Transition;
 use crate::state::turns::{has_dependent_on_its_node, old_worker};
 use crate::tree::rollouts::leave_rollout;
 use crate::tree::specs::ensure_room_for;
+use crate::versions::RULES_8;
 
 impl Transition<'_> {
     /// Adds and removes the children with `count = "every_node"` if a node or a spec has changed.
     pub fn follow_nodes(&mut self) {
-        while self.agenda.take_match_nodes() {
+        loop {
+            let (is_for_all, changed) = (self.agenda.take_match_nodes(), self.agenda.take_nodes_to_match());
+            if !is_for_all && changed.is_empty() {
+                return;
+            }
+            let only = Some(&changed).filter(|_| !is_for_all && self.cluster.follows(RULES_8));
             for at in &self.cluster.index.links.on_every_node.clone() {
-                self.match_nodes(at);
+                self.match_nodes(at, only);
             }
         }
     }
 
-    fn match_nodes(&mut self, at: &Path) {
+    /// Matches the pool `at` with the nodes in `only`, or else with all nodes.
+    fn match_nodes(&mut self, at: &Path, only: Option<&BTreeSet<NodeName>>) {
         let is_there = self.cluster.member(at).is_some_and(|member| !member.removed && member.is_template());
         let Some(child) = self.cluster.child_spec(at).filter(|_| is_there).cloned() else { return };
         let Some(template) = child.template() else { return };
         let is_wanted = |node: &Node| node.current.is_some() && !node.drained && has_labels(node, &template.process);
         let nodes = self.cluster.nodes.clone();
-        for id in Vec::from_iter(self.cluster.spawned_below(at).cloned()) {
+        let (children, names): (Vec<ChildId>, Vec<&NodeName>) = match only {
+            Some(names) => {
+                let ids = names.iter().filter_map(|name| name.as_str().parse().ok());
+                let exists = |id: &ChildId| self.cluster.member(&at.child(id)).is_some_and(|one| !one.removed);
+                (ids.filter(exists).collect(), names.iter().collect())
+            }
+            None => (self.cluster.spawned_below(at).cloned().collect(), nodes.keys().collect()),
+        };
+        for id in children {
             let (path, node) = (at.child(&id), id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)));
             // Keep a child that still has a run on a node without a current session. If the node is shutting down, it
             // stops its runs in order itself. If it is silent, the run may come back.
@@ -43,7 +60,7 @@ impl Transition<'_> {
                 self.remove(&path, None);
             }
         }
-        for (name, _) in nodes.iter().filter(|(_, node)| is_wanted(node)) {
+        for name in names.into_iter().filter(|name| nodes.get(*name).is_some_and(|node| is_wanted(node))) {
             let Ok(id) = name.as_str().parse::<ChildId>() else { continue };
             let path = at.child(&id);
             let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);

@@ -10,6 +10,7 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Enforcement;
 
 use crate::command::{Done, EventKind, Outcome};
+use crate::nodes::desired::stops_for_handover;
 use crate::nodes::loss::is_ending;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
@@ -58,8 +59,12 @@ impl Transition<'_> {
         enforces: Option<Arc<Enforcement>>,
     ) -> Outcome {
         let name = request.node.clone();
+        let is_new = granted(&self.cluster, &name, request.nonce).is_none();
         let done = self.grant_session(request)?;
         if let Done::Granted(session) = done {
+            if is_new && rules >= RULES_8 {
+                self.store_lease(&name, session, self.cluster.head.grown_lease);
+            }
             // Record the node's version and abilities. Ignore the error, which only means that the request was a retry
             // and its session is no longer the node's current one.
             _ = self.node_knows(&name, session, rules, enforces);
@@ -96,11 +101,15 @@ impl Transition<'_> {
             rules: 0,
             enforces: None,
             penalty: self.penalty_on_return(&name),
+            is_late: false,
+            booked_until: Duration::ZERO,
         };
         let others_may_come = others_may_come(&self.cluster, &name);
         self.insert_node(&name, node);
-        self.reserve_for_delayed(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
+        let delayed = self.delayed_after_loss_of(&name);
+        self.reserve_for_delayed(&name, delayed.iter());
         self.reserve_for_copies(&name, id);
+        self.return_children(&name, id);
         self.welcome_pinned(&name);
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
@@ -123,6 +132,7 @@ impl Transition<'_> {
         }
         if self.set_abilities(name, rules, enforces) {
             self.reserve_for_copies(name, session);
+            self.return_children(name, session);
             self.welcome_pinned(name);
         }
         Ok(Done::Rules(rules))
@@ -170,9 +180,12 @@ impl Transition<'_> {
             Observation::GivenBack { path, incarnation, why } => self.given_back(&path, incarnation, node, id, &why),
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
+                let is_for_handover = self.cluster.follows(RULES_8)
+                    && self.cluster.process(&path).is_some_and(|process| stops_for_handover(&process.spec));
                 match run_of(&self.cluster, &path, incarnation, node, id) {
                     Some(_) if leaves => self.stop_run(&path, StopReason::Shutdown),
                     Some(run) if run.stop_after().is_some() => self.stop_run(&path, StopReason::Disconnect),
+                    Some(_) if is_for_handover => self.stop_run(&path, StopReason::Handover),
                     Some(_) | None => {}
                 }
             }
@@ -188,6 +201,7 @@ impl Transition<'_> {
                 }
             }
             Observation::Restarted(restart) => self.restarted(node, id, *restart),
+            Observation::Lease(lease) => self.store_lease(node, id, lease),
             Observation::Leaving => self.leaving(node, id),
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),

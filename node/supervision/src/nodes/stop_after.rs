@@ -17,6 +17,7 @@ use crate::state::cluster::{Cluster, Run};
 use crate::state::deferred::LEASE_EXPIRED;
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
 const KILL_MARGIN: Duration = Duration::from_millis(150);
@@ -57,8 +58,11 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        let start_delay =
-            further_start_delays(self.cluster.records().head, StartPace::USUAL, 1).pop().unwrap_or_default();
+        let start_delay = if self.cluster.follows(RULES_8) {
+            Duration::ZERO // The node that gets the child limits the rate.
+        } else {
+            further_start_delays(self.cluster.records().head, StartPace::USUAL, 1).pop().unwrap_or_default()
+        };
         self.run_over(path, run, RunEnd::Lost { how: how.into(), start_delay });
     }
 }

@@ -11,6 +11,7 @@ use crate::placement::drained::{
     beside_those_that_wait_for_it, can_use_drained_reservation, drained_reservations, has_drained_reservation,
 };
 use crate::placement::reservations::no_place;
+use crate::placement::start_rate_limit::is_limited_by_receiver;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, RunOutage, Stage};
 use crate::state::dependency_waits::DependencyStage;
@@ -39,6 +40,7 @@ impl Transition<'_> {
         let has_reservation = is_reserved && has_reservation(self.view(), path);
         let has_drained_reservation = is_reserved && has_drained_reservation(&self.cluster, path);
         let can_use_drained_reservation = has_drained_reservation && can_use_drained_reservation(self.view(), path);
+        let is_limited = is_limited_by_receiver(&self.cluster, path);
         let kept = if is_reserved { self.take_reservation(path) } else { None };
         let (node, session) = match kept {
             Some(kept) if has_reservation => kept,
@@ -67,6 +69,8 @@ impl Transition<'_> {
         // The child is placed on a drained node, so it must move again. Check now whether another node has free slots.
         if is_drained(&self.cluster, &node) {
             self.agenda.add(FollowUp::OfferFreeSlots);
+        } else if is_limited && !self.admit_start(path, &node, session)? {
+            return Ok(());
         }
         let cut_off = self.cluster.pending_at(path).and_then(|pending| pending.cut_off.clone());
         self.stop_waiting(path);

@@ -32,6 +32,10 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     let is_meant = |path: &Path, node: &NodeName| match goal {
         MoveGoal::Rebalance(top) => top.as_ref().is_none_or(|top| path.is_within(top)),
         MoveGoal::Leave(left) => node == left && pool_of(cluster, path).is_some(),
+        MoveGoal::LeaveWithMailbox(left) => {
+            let has_mailbox = cluster.process(path).is_some_and(|process| process.spec.mailbox.is_some());
+            node == left && has_mailbox && pool_of(cluster, path).is_some()
+        }
         _ => false,
     };
     let is_free = |path: &&Path| {
@@ -50,7 +54,7 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     for _ in 0..PASSES {
         let before = found.len();
         candidates.retain(|path| {
-            let must_leave = matches!(goal, MoveGoal::Leave(_));
+            let must_leave = matches!(goal, MoveGoal::Leave(_) | MoveGoal::LeaveWithMailbox(_));
             let Some((from, to, session)) = better_node(&change.cluster, path, &leaving, must_leave) else {
                 return true;
             };
@@ -85,6 +89,7 @@ fn better_node(
         // Placement avoids nodes with recent failures. Ignore that for the child's current node, because it is no reason
         // to move a running child.
         rank.is_avoided &= *name != here;
+        rank.is_late &= *name != here;
         (rank, *name, node.current)
     });
     // Skip other nodes that have recently failed to start the child, and the current node if the child must leave. The

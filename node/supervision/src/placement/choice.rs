@@ -2,11 +2,12 @@
 //!
 //! A node must have the required labels and enough free slots, for the child and for all children colocated with it.
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
-//! move, no failed start since the child last started, no penalty of the node, preferred labels, the child's penalty
-//! for failed starts there, `spread`, fewest workers of the same pool, fewest children, and the node's name.
+//! move, no failed start since the child last started, no late beats, no penalty of the node, preferred labels, the
+//! child's penalty for failed starts there, `spread`, fewest workers of the same pool, fewest children, and the node's name.
 //! A child that has filled the disk of a node stays there, if that node qualifies.
 
 use std::cell::LazyCell;
+use std::ops::Bound::{Included, Unbounded};
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
@@ -33,7 +34,9 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
             && exclusion(path, process, name, node).is_none()
             && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     };
-    let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
+    let own: Option<NodeName> = process.spec.on_every_node.then(|| path.name().parse().ok()).flatten();
+    let bound = own.as_ref().map_or(Unbounded, Included);
+    let nodes = cluster.nodes.range::<_, NodeName>((bound, bound)).map(|(name, node)| (name, node.as_ref()));
     let mut nodes: Vec<_> = nodes.skip_while(|node| !fits(node)).collect();
     if nodes.is_empty() {
         if let Some((name, node)) =

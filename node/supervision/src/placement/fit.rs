@@ -70,6 +70,8 @@ pub(crate) struct Rank {
     /// change meanwhile, the fetch could start over forever.
     is_no_destination: bool,
     pub has_refused: bool,
+    /// After an outage all nodes are avoided, so a late one needs a rank of its own.
+    pub is_late: bool,
     pub is_avoided: bool,
     preferred: std::cmp::Reverse<usize>,
     pub penalty: u32,
@@ -88,6 +90,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name && !matches!(to.files, FileArrival::Failed(_))));
     Rank {
         is_no_destination: !all.iter().any(is_destination),
+        is_late: node.is_late,
         has_refused: all.iter().any(|process| process.refused_by.contains(name)),
         is_avoided: node.is_avoided(cluster.head.now),
         preferred: std::cmp::Reverse(preferred),

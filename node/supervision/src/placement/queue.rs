@@ -49,6 +49,18 @@ impl Transition<'_> {
         self.cluster.records().timers.remove(&(pending.not_before, path.clone()));
     }
 
+    /// Lets a waiting child wait at least until the time `until`. It keeps its position in the queue.
+    pub fn postpone(&mut self, path: &Path, until: Duration) {
+        let Some(&Pending { order, not_before, .. }) = self.cluster.pending_at(path) else { return };
+        if until <= not_before.max(self.now()) {
+            return;
+        }
+        self.agenda.cancel_placement(order, path);
+        self.cluster.records().timers.remove(&(not_before, path.clone()));
+        self.cluster.records().timers.insert((until, path.clone()));
+        self.change_pending(path, |pending| (pending.not_before, pending.waits_for) = (until, None));
+    }
+
     /// Pauses the placement queue for `time`. Free slots are not offered to waiting children meanwhile.
     pub fn pause_queue(&mut self, time: Duration) {
         let until = self.now().saturating_add(time);

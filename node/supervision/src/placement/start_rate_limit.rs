@@ -1,24 +1,38 @@
 //! The start rate limit, which keeps the children of a lost node from all starting at once on the remaining nodes.
+//!
+//! It applies at both ends. Each lost node releases its children at a limited rate, and each remaining node takes lost
+//! children at that rate. Before version 8 of the rules, all lost nodes share one rate, and the receivers have none.
 
 use std::time::Duration;
 
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{NodeName, Path, SessionId};
 
+use crate::placement::waiting::ITS_TURN;
 use crate::state::cluster::{Cluster, Head};
+use crate::state::groups::colocated_by;
+use crate::state::index::lost_node;
 use crate::state::intensity::pseudo_random;
+use crate::state::steps::CHILD;
+use crate::state::transition::Transition;
+use crate::versions::RULES_8;
 
 /// The largest random delay, in milliseconds, before the first rate-limited start after a node loss.
 const START_JITTER_MS: u64 = 1_000;
 /// Each repeated loss of a node halves the pace of its children's starts, at most this many times. At the slowest pace,
 /// a thousand children still start within three minutes.
 const MOST_HALVINGS: u32 = 3;
+/// Placement books the starts on a node only this far ahead. It then pauses, so that nodes which join meanwhile get a
+/// share of the remaining children.
+const BOOKED_AHEAD: Duration = Duration::from_secs(5);
+/// The length of that pause.
+const BOOKING_PAUSE: Duration = Duration::from_millis(200);
 
 /// How quickly the children of a lost node start.
 #[derive(Clone, Copy)]
 pub(crate) struct StartPace {
     /// The number of children that start without a delay.
     at_once: usize,
-    /// The time between two further starts in the whole cluster.
+    /// The time between two further starts.
     interval: Duration,
 }
 
@@ -33,8 +47,62 @@ impl StartPace {
     }
 }
 
+impl Transition<'_> {
+    /// Counts the start of a lost child on the node that placement has chosen. Returns whether the child may start now.
+    /// If not, it keeps waiting.
+    pub(super) fn admit_start(&mut self, path: &Path, node: &NodeName, session: SessionId) -> Result<bool, String> {
+        if self.next_turn(node) > self.now() + BOOKED_AHEAD {
+            self.pause_queue(BOOKING_PAUSE);
+            self.end_step();
+            return Err(ITS_TURN.into());
+        }
+        let turn = self.book_start(node);
+        if turn <= self.now() {
+            return Ok(true);
+        }
+        self.count_work(CHILD);
+        self.reserve(path, node.clone(), session);
+        self.postpone(path, turn);
+        Ok(false)
+    }
+
+    /// Books the start of a lost child on a node, and returns its earliest time.
+    pub fn book_start(&mut self, node: &NodeName) -> Duration {
+        let turn = self.next_turn(node);
+        self.set_booked_until(node, self.booked_with_another(node));
+        turn
+    }
+
+    fn next_turn(&self, node: &NodeName) -> Duration {
+        let StartPace { at_once, interval } = StartPace::USUAL;
+        self.booked_with_another(node).saturating_sub(interval * at_once as u32)
+    }
+
+    fn booked_with_another(&self, node: &NodeName) -> Duration {
+        self.cluster.nodes[node].booked_until.max(self.now()).saturating_add(StartPace::USUAL.interval)
+    }
+}
+
+/// Whether the next start of a child has yet to be booked on its node. A child with a reservation has its turn already,
+/// or starts with its group. Colocated children must not be parted by a wait.
+pub(crate) fn is_limited_by_receiver(cluster: &Cluster, path: &Path) -> bool {
+    cluster.follows(RULES_8)
+        && lost_node(cluster, path).is_some()
+        && cluster.process(path).is_some_and(|process| process.reservation.is_none())
+        && colocated_by(cluster, path).is_none()
+}
+
 /// The delays for the first `count` starts after a node loss.
 pub(crate) fn start_delays(head: &mut Head, pace: StartPace, count: usize) -> Vec<Duration> {
+    let of_other_nodes =
+        if head.rules >= RULES_8 { std::mem::take(&mut head.rate_limited_until) } else { Duration::ZERO };
+    let delays = delays_behind_others(head, pace, count);
+    head.rate_limited_until = head.rate_limited_until.max(of_other_nodes);
+    delays
+}
+
+/// The delays for `count` starts. The first ones have none, and the rest follow all starts that are delayed already.
+fn delays_behind_others(head: &mut Head, pace: StartPace, count: usize) -> Vec<Duration> {
     let mut start_delays = vec![Duration::ZERO; count.min(pace.at_once)];
     if count > pace.at_once {
         let seed: Path = "/brake".parse().unwrap_or_else(|_| unreachable!("a legal path"));
@@ -58,5 +126,5 @@ pub(crate) fn further_start_delays(head: &mut Head, pace: StartPace, count: usiz
 /// a node loss, because restarting a supervisor must not bypass that limit.
 pub(crate) fn start_delays_below_supervisor(head: &mut Head, count: usize) -> Vec<Duration> {
     let is_limited = head.rate_limited_until > head.now;
-    if is_limited { start_delays(head, StartPace::USUAL, count) } else { vec![Duration::ZERO; count] }
+    if is_limited { delays_behind_others(head, StartPace::USUAL, count) } else { vec![Duration::ZERO; count] }
 }

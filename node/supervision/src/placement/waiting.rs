@@ -17,7 +17,7 @@ use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_3, RULES_4};
+use crate::versions::{RULES_3, RULES_4, RULES_8};
 
 /// The reason shown for a child that waits only because the placement queue is paused.
 pub(crate) const ITS_TURN: &str = "its turn to be placed";
@@ -118,7 +118,7 @@ impl Transition<'_> {
         {
             return;
         }
-        if !self.cluster.placement.waiting().iter().any(|(order, path)| turn(&self.cluster, path, *order).yields) {
+        if !self.has_waiters_without_loss() {
             return;
         }
         for path in delayed {
@@ -130,6 +130,19 @@ impl Transition<'_> {
                 self.reserve(path, node.clone(), session);
             }
         }
+    }
+
+    fn has_waiters_without_loss(&mut self) -> bool {
+        if !self.cluster.follows(RULES_8) {
+            return self
+                .cluster
+                .placement
+                .waiting()
+                .iter()
+                .any(|(order, path)| turn(&self.cluster, path, *order).yields);
+        }
+        self.update_index();
+        self.cluster.placement.waiting().len() > self.cluster.index.lost.children()
     }
 
     /// Tries to place every waiting child and group whose delay is over. Rules before version 3 do this, because each

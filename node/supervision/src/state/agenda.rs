@@ -21,7 +21,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use pando_protocol::cause::CauseChain;
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path};
 
 use crate::state::subtree::upwards;
 
@@ -30,6 +30,8 @@ use crate::state::subtree::upwards;
 pub(crate) enum FollowUp {
     /// Add and remove the children with `count = "every_node"`, so that they match the nodes.
     MatchNodes,
+    /// The same for one node.
+    MatchNode(NodeName),
     /// Start the members that a new spec added to the tree with this root, if all members that it removed have ended.
     StartPostponed(Path),
     /// Place the child or group that has this position in the placement queue.
@@ -76,6 +78,7 @@ pub(crate) struct Agenda {
     /// Whether each change to a member, node or mailbox automatically adds all work that can follow from it.
     is_automatic: bool,
     match_nodes: bool,
+    match_node: BTreeSet<NodeName>,
     start_postponed: BTreeSet<Path>,
     place: BTreeSet<(u64, Path)>,
     gather: BTreeSet<Path>,
@@ -99,6 +102,7 @@ impl Agenda {
     pub fn add(&mut self, work: FollowUp) {
         match work {
             FollowUp::MatchNodes => self.match_nodes = true,
+            FollowUp::MatchNode(name) => _ = self.match_node.insert(name),
             FollowUp::StartPostponed(root) => _ = self.start_postponed.insert(root),
             FollowUp::Place(order, path) => _ = self.place.insert((order, path)),
             FollowUp::Gather(supervisor) => _ = self.gather.insert(supervisor),
@@ -128,9 +132,9 @@ impl Agenda {
         }
     }
 
-    pub(super) fn node_changed(&mut self) {
+    pub(super) fn node_changed(&mut self, name: &NodeName) {
         if self.is_automatic {
-            self.add(FollowUp::MatchNodes);
+            self.add(FollowUp::MatchNode(name.clone()));
             self.add(FollowUp::OfferFreeSlots);
         }
     }
@@ -160,6 +164,10 @@ impl Agenda {
 
     pub fn take_match_nodes(&mut self) -> bool {
         take(&mut self.match_nodes)
+    }
+
+    pub fn take_nodes_to_match(&mut self) -> BTreeSet<NodeName> {
+        take(&mut self.match_node)
     }
 
     pub fn next_tree_to_start(&mut self) -> Option<Path> {

@@ -10,7 +10,8 @@ use pando_protocol::spec::{Enforcement, TreeSpec};
 use crate::probes::count_visit;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
-    Body, Cluster, Group, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor, SupervisorPhase,
+    Body, Cluster, Group, MAX_PATHS, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor,
+    SupervisorPhase,
 };
 use crate::state::rollouts::Replacement;
 use crate::state::transition::Transition;
@@ -27,8 +28,11 @@ impl Transition<'_> {
         // A pool with `count = "every_node"` drops its child for a node that is down or drained, but not while that
         // child still runs or an operator keeps it stopped. The coming change may end either condition. So schedule the
         // step that adds and removes the children of such pools.
-        if self.cluster.is_on_every_node(path) && !self.is_named_after_open_node(path) {
-            self.agenda.node_changed();
+        if self.cluster.is_on_every_node(path)
+            && let Ok(node) = path.name().parse()
+            && !self.is_open(&node)
+        {
+            self.agenda.node_changed(&node);
         }
         let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
         match &member.body {
@@ -83,10 +87,16 @@ impl Transition<'_> {
     pub fn remove_member(&mut self, path: &Path) {
         self.colocation.clear();
         self.agenda.member_changed(path);
+        if self.cluster.members.len() >= MAX_PATHS && self.cluster.follows(RULES_8) {
+            self.agenda.add(FollowUp::MatchNodes);
+        }
         if !self.cluster.0.members.remove(path).is_some_and(|member| member.is_spawned()) {
             self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
         } else if self.cluster.is_on_every_node(path) {
-            self.agenda.add(FollowUp::MatchNodes);
+            // If the pool was full, any other node may get a child now.
+            let had_room = path.parent().is_some_and(|pool| self.cluster.room_in(&pool) > 1);
+            let node = path.name().parse().ok().filter(|_| had_room);
+            self.agenda.add(node.map_or(FollowUp::MatchNodes, FollowUp::MatchNode));
         }
         self.cluster.update_refused(path);
         let index = &mut self.cluster.0.index;
@@ -95,9 +105,8 @@ impl Transition<'_> {
         self.reindex(path);
     }
 
-    fn is_named_after_open_node(&self, child: &Path) -> bool {
-        let node = child.name().parse::<NodeName>().ok().and_then(|name| self.cluster.nodes.get(&name));
-        node.is_some_and(|node| node.current.is_some() && !node.drained)
+    fn is_open(&self, node: &NodeName) -> bool {
+        self.cluster.nodes.get(node).is_some_and(|node| node.current.is_some() && !node.drained)
     }
 
     pub fn set_group(&mut self, path: &Path, group: Group) {
@@ -138,22 +147,22 @@ impl Transition<'_> {
     /// The node with this name, for a change. This panics if there is none.
     pub fn node(&mut self, name: &NodeName) -> &mut Node {
         self.colocation.clear();
-        self.agenda.add(FollowUp::MatchNodes);
-        self.agenda.node_changed();
+        self.agenda.add(FollowUp::MatchNode(name.clone()));
+        self.agenda.node_changed(name);
         let node = self.cluster.0.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name}"));
         Arc::make_mut(node)
     }
 
     pub fn insert_node(&mut self, name: &NodeName, node: Node) {
         self.colocation.clear();
-        self.agenda.add(FollowUp::MatchNodes);
+        self.agenda.add(FollowUp::MatchNode(name.clone()));
         self.agenda.add(FollowUp::OfferFreeSlots);
         self.cluster.0.nodes.insert(name.clone(), Arc::new(node));
     }
 
     pub fn forget_node(&mut self, name: &NodeName) {
         self.colocation.clear();
-        self.agenda.node_changed();
+        self.agenda.node_changed(name);
         self.cluster.0.nodes.remove(name);
     }
 
@@ -165,7 +174,7 @@ impl Transition<'_> {
         node.rules = rules;
         node.enforces = enforces;
         if is_new {
-            self.agenda.add(FollowUp::MatchNodes);
+            self.agenda.add(FollowUp::MatchNode(name.clone()));
         }
         if is_new || !self.cluster.follows(RULES_6) {
             self.agenda.add(FollowUp::OfferFreeSlots);
@@ -180,6 +189,13 @@ impl Transition<'_> {
     /// session also changes its node. Those changes schedule the work.
     pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
         self.cluster.0.session_mut(node, id)
+    }
+
+    /// Sets [`Node::booked_until`]. No work follows from that.
+    pub fn set_booked_until(&mut self, name: &NodeName, until: Duration) {
+        if let Some(node) = self.cluster.0.nodes.get_mut(name) {
+            Arc::make_mut(node).booked_until = until;
+        }
     }
 
     /// Raises the revision of a session, so that the leader sends its node the new list of what should run there.
@@ -239,6 +255,13 @@ impl Cluster {
     pub fn is_on_every_node(&self, path: &Path) -> bool {
         let pools = &self.index.links.on_every_node;
         !pools.is_empty() && path.parent().is_some_and(|pool| pools.contains(&pool))
+    }
+
+    /// How many more children a pool with `count = "every_node"` may have.
+    fn room_in(&self, pool: &Path) -> usize {
+        let most =
+            self.child_spec(pool).and_then(|child| child.template()).map_or(0, |template| template.count as usize);
+        self.supervisor(pool).map_or(0, |pool| most.saturating_sub(pool.children.len()))
     }
 
     pub(crate) fn session_mut(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {

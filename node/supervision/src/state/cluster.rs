@@ -53,6 +53,9 @@ pub use outage::{CutOffCopy, RunOutage};
 pub use penalty::NodePenalty;
 pub use plan::{Destination, FileArrival, RunPlan, Wish};
 
+/// The most members that a cluster can hold. A change that would add more is refused.
+pub const MAX_PATHS: usize = 100_000;
+
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -119,7 +122,7 @@ pub struct Head {
     /// The position that the next entry of the placement queue gets.
     pub next_order: u64,
     /// After a large node loss, the restarts are spaced out. This is the time of the last restart that was scheduled in
-    /// this way, and the next one is scheduled after it.
+    /// this way.
     pub rate_limited_until: Duration,
     /// The bytes in all mailboxes together, which count against the cluster-wide limit on the size of messages.
     pub mail_bytes: u64,
@@ -159,6 +162,9 @@ pub struct Head {
     /// because those let a node join again.
     #[serde(default, with = "added::RevokedNodes")]
     pub revoked_nodes: OrdMap<NodeName, u64>,
+    /// The lease that the leader advises for the size of the cluster. It is zero while the configured lease suffices.
+    #[serde(default, with = "added::GrownLease")]
+    pub grown_lease: Duration,
 }
 
 impl Default for Head {
@@ -184,6 +190,7 @@ impl Default for Head {
             commit_time: Duration::ZERO,
             token_creators: OrdMap::new(),
             revoked_nodes: OrdMap::new(),
+            grown_lease: Duration::ZERO,
         }
     }
 }
@@ -220,6 +227,12 @@ pub struct Node {
     /// The setbacks for which placement avoids the node, or has avoided it last.
     #[serde(default, with = "added::NodePenalty")]
     pub penalty: Option<Box<NodePenalty>>,
+    /// Whether the current session has missed several beats, and lasts only because its lease is long.
+    #[serde(default, with = "added::LateNode")]
+    pub is_late: bool,
+    /// The cluster time at which the node would have started all lost children that it got, at the limited rate.
+    #[serde(default, with = "added::BookedStarts")]
+    pub booked_until: Duration,
 }
 
 /// The time during which a node may run children under one lease.
@@ -252,6 +265,9 @@ pub struct Session {
     pub deliveries: OrdMap<u64, Delivery>,
     /// The number of the newest delivery.
     pub last_delivery: u64,
+    /// The longest lease that the node may count on, or zero for the configured lease. Every leader honours it.
+    #[serde(default, with = "added::SessionLease")]
+    pub lease: Duration,
 }
 
 /// The stored replies to one client.

@@ -27,6 +27,7 @@ use crate::state::working_state::WorkingState;
 use crate::versions::RULES_4;
 
 mod links;
+mod lost;
 mod overflow;
 mod placement_request;
 mod queue;
@@ -66,6 +67,7 @@ pub(crate) struct Index {
     pub ports: PortIndex,
     pub links: links::Links,
     pub turns: turns::Turns,
+    pub lost: lost::LostChildren,
 }
 
 impl Index {
@@ -73,6 +75,7 @@ impl Index {
     pub fn of(cluster: &Cluster) -> Self {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
+        index.lost.update(cluster, cluster.members.keys());
         index.turns.update(cluster, Vec::from_iter(cluster.members.keys()).into_iter());
         cluster.trees.values().for_each(|spec| index.links.replace(None, Some(spec)));
         cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
@@ -312,6 +315,9 @@ impl Transition<'_> {
         let mut turns = std::mem::take(&mut self.cluster.0.index.turns);
         turns.update(&self.cluster, self.stale.unindexed.iter());
         self.cluster.0.index.turns = turns;
+        let mut lost = std::mem::take(&mut self.cluster.0.index.lost);
+        lost.update(&self.cluster, self.stale.unindexed.iter());
+        self.cluster.0.index.lost = lost;
         if self.cluster.index.stays_empty(&self.cluster, &self.stale.unindexed) {
             return self.stale.unindexed.clear();
         }
@@ -344,8 +350,8 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
     let (index, built) = (&cluster.index, Index::of(cluster));
     let Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, .. } =
         index;
-    if (&index.links, &index.turns) != (&built.links, &built.turns) {
-        let [kept, built] = [index, &built].map(|index| format!("{:?} and {:?}", index.links, index.turns));
+    if (&index.links, &index.turns, &index.lost) != (&built.links, &built.turns, &built.lost) {
+        let [kept, built] = [index, &built].map(|index| format!("{:?}", (&index.links, &index.turns, &index.lost)));
         return Err(format!("the indexes hold {kept}, and the state gives {built}"));
     }
     let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, refused, &index.ports);

@@ -48,6 +48,11 @@ impl Transition<'_> {
         self.work += units;
     }
 
+    /// Defers all further work to the next step.
+    pub fn end_step(&mut self) {
+        self.count_work(STEP);
+    }
+
     /// The work of this step so far.
     pub fn work_done(&self) -> usize {
         self.work

@@ -17,6 +17,7 @@ use crate::placement::choice::can_return_alone;
 use crate::placement::drained::has_drained_reservation;
 use crate::placement::homes::refuse_to_uproot;
 use crate::state::agenda::FollowUp;
+pub use crate::state::cluster::MAX_PATHS;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
     SupervisorPhase, Then,
@@ -28,6 +29,7 @@ use crate::state::sharing::share;
 use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
+use crate::tree::archives::with_marked_archives;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::tree::exec::complete_exec;
 use crate::tree::isolation::retry_failed;
@@ -35,9 +37,6 @@ use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{RULES_4, RULES_5, RULES_8};
-
-/// The most members that a cluster can hold. A change that would add more is refused.
-pub const MAX_PATHS: usize = 100_000;
 
 /// The request that causes a spec to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +51,7 @@ pub(crate) enum SpecOrigin {
 /// Lists what applying a spec would change, in tree order. The list is empty if the tree matches the spec. It fails if
 /// the tree cannot be changed in this way.
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+    let spec = &with_marked_archives(cluster, spec);
     refuse_to_uproot(cluster, spec)?;
     let (found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
     if !found.iter().any(|difference| affects_placement(&difference.keys)) {

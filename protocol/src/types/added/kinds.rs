@@ -5,8 +5,8 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HOMES, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD,
-    SCHEDULING, SERVICES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD,
+    SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
 };
 use crate::types::deploy::{MoveGoal, PlannedChange};
 use crate::types::job::JobAction;
@@ -105,6 +105,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         Observation::Restarted(_) => (7, "a report about a restart during an outage"),
         Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
         Observation::GivenBack { .. } => return Some(SUSPECT_NODES),
+        Observation::Lease(_) => return Some(STORED_LEASES),
     };
     Some(Feature { since, name })
 }
@@ -123,12 +124,14 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
         Query::AvoidedNodes => return Some(SUSPECT_NODES),
+        Query::Lease => return Some(STORED_LEASES),
         Query::MatchingMessages { .. } => return Some(MESSAGE_FILTERS),
         Query::ListedTokens => (8, "showing the creators of tokens"),
         Query::Problems(_) => (8, "listing problems"),
         Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),
         Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
+        Query::Moves(MoveGoal::LeaveWithMailbox(_)) => return Some(HANDOVER),
         Query::Moves(MoveGoal::Staying(_)) => return Some(HOMES),
         Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),
         Query::Specs(_) => (5, "listing the specs of a tree"),
@@ -148,6 +151,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     let kind = match call {
         Call::Backup => Some(Feature { since: 5, name: "saving a backup" }),
         Call::StaleBackup => Some(Feature { since: 7, name: "saving a backup without a leader" }),
+        Call::Handover { .. } => Some(HANDOVER),
         Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
         Call::Certificate { .. } => Some(Feature { since: 7, name: "renewing the certificate of a running node" }),

@@ -239,6 +239,15 @@ fields! {
     543 SamePortKey: Demand since 8, "the spec key same_port";
     544 ExpandEnvKey: Demand since 8, "the spec key expand_env";
     545 ExecTask: Demand since 8, "running a command like a child";
+
+    // Archives: 670 to 689.
+    670 NewArchives: Detail since 8, "whether the archives of a process are new";
+
+    // Large clusters: 620 to 649.
+    620 SessionLease: Detail since 8, "the lease of a session";
+    621 GrownLease: Detail since 8, "the lease for the size of the cluster";
+    622 LateNode: Detail since 8, "whether the beats of a node are late";
+    623 BookedStarts: Detail since 8, "the starts of lost children on a node";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -311,3 +320,7 @@ pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of ma
 pub const COMMIT_TIMES: Feature = Feature { since: 8, name: "recording the time that a commit takes" };
 /// The version from which a spec can tell an explicit `stop_signal = "SIGTERM"` from the default of an image.
 pub const IMAGE_SIGNALS: Feature = Feature { since: 8, name: "replacing the stop signal of an image with SIGTERM" };
+/// The commands, reports and messages with which a session gets a longer lease than the configured one.
+pub const STORED_LEASES: Feature = Feature { since: 8, name: "changing or showing the lease" };
+/// The requests with which a node is upgraded while its children keep running.
+pub const HANDOVER: Feature = Feature { since: 8, name: "upgrading a node in place" };

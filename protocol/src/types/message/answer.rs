@@ -67,6 +67,8 @@ pub enum Reply {
     Certificate(Vec<u8>),
     /// What takes the space on the disk of a node.
     Disk(Box<crate::types::disk::DiskUsage>),
+    /// The answer to [`Call::Handover`](super::Call::Handover).
+    Handover(Box<crate::types::handover::HandoverStatus>),
 }
 
 /// How fresh an answer is.
@@ -153,6 +155,8 @@ pub enum Found {
     NamedContent(crate::types::disk::NamedContent),
     /// Tokens with their creators, in order of name.
     ListedTokens(Vec<ListedToken>),
+    /// The length of the lease.
+    Lease(Duration),
 }
 
 /// What became of a message whose sender waits for a reply.

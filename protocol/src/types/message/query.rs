@@ -179,6 +179,8 @@ pub enum Query {
     },
     /// All tokens with their creators: [`Found::ListedTokens`].
     ListedTokens,
+    /// The lease that a new session gets: [`Found::Lease`].
+    Lease,
 }
 
 impl Query {

@@ -97,6 +97,9 @@ impl Coverage {
             Command::Penalize { .. }
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
+            | Command::AdviseLease(_)
+            | Command::NoteLate(_)
+            | Command::EndSessions(_)
             | Command::NoteMailCapacity(_)
             | Command::NoteCommitTime(_)
             | Command::RestartCountdowns

@@ -58,5 +58,6 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::Checked { .. } => "checked",
         Observation::Rechecked { .. } => "rechecked",
         Observation::Restarted(_) => "restarted",
+        Observation::Lease(_) => "lease",
     }
 }

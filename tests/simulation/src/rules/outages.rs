@@ -46,6 +46,11 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
             // The node is back before the leader has given up its session.
             6..8 => sim.runners.get_mut(node).into_iter().for_each(|runner| runner.fall_silent(&mut sim.copies)),
             8..24 if sim.runners[node].session.is_none() => sim.join(node, Vec::new())?,
+            25 => sim.lose_together(&nodes[dice.below(2)..])?,
+            26..28 if let Some(session) = sim.runners[node].session => {
+                sim.step(Command::NoteLate(vec![(node.clone(), session, dice.once_in(2))]))?;
+            }
+            28 => _ = sim.step(Command::AdviseLease(ms(if dice.once_in(2) { 0 } else { 10_000 })))?,
             24 if restore(&sim.cluster)? != sim.cluster => return Err("a snapshot changes the state".into()),
             _ => {}
         }

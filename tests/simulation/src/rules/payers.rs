@@ -48,7 +48,11 @@ impl<'a> Step<'a> {
             | Observation::Rechecked { path, incarnation, .. }
             | Observation::WorkerReady { path, incarnation, .. } => (path, *incarnation),
             Observation::Restarted(restart) => (&restart.path, restart.incarnation),
-            Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => {
+            Observation::Leaving
+            | Observation::Left
+            | Observation::Kept { .. }
+            | Observation::Settled(_)
+            | Observation::Lease(_) => {
                 return None;
             }
         };
@@ -118,6 +122,7 @@ impl Payers {
             | Observation::Checked { .. }
             | Observation::Rechecked { .. }
             | Observation::Restarted(_)
+            | Observation::Lease(_)
             | Observation::Leaving
             | Observation::Left
             | Observation::Kept { .. }

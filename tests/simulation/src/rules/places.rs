@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pando_protocol::cause::{Exit, ExitHow};
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::cause::{CauseClass, Exit, ExitHow};
+use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ProcessSpec, Restart};
@@ -22,6 +22,7 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     what_never_started_is_tried_elsewhere(step)?;
     a_delay_goes_along_to_another_node(step, applied)?;
     starts_after_a_loss_are_braked(step, applied)?;
+    each_receiver_is_braked(step)?;
     what_starts_during_a_brake_is_braked(step, applied)?;
     who_waits_is_told_once(step, applied)?;
     only_what_differs_is_updated(step, applied)
@@ -208,6 +209,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
             && had_room(step.after, name)
             && !has_released_a_place(step, name)
             && (!node.is_avoided(step.now()) || there.is_avoided(step.now()))
+            && (!node.is_late || there.is_late)
             && preferred(node) >= preferred(there);
         if could_go && value(name) != value(chosen) && crowd(name) + 1 < crowd(chosen) {
             return Err(format!(
@@ -247,7 +249,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 2], i64, u32, [usize; 3]) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 3], i64, u32, [usize; 3]) {
     let Some(process) = cluster.process(path) else { return Default::default() };
     let place = &process.spec.place;
     let preferred = place.prefer.iter().filter(|label| node.labels.contains(label)).count();
@@ -273,7 +275,7 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
     let fellows = cluster.members.keys().filter(is_fellow);
     let workers = fellows.filter(|other| counted_on(cluster, other) == Some(name)).count();
     let incoming = cluster.members.keys().filter(|other| destination(cluster, other) == Some(name)).count();
-    let is_last = [process.refused_by.contains(name), node.is_avoided(cluster.head.now)];
+    let is_last = [process.refused_by.contains(name), node.is_late, node.is_avoided(cluster.head.now)];
     (is_last, preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
 }
 
@@ -349,17 +351,47 @@ fn started_anew(applied: &Applied, path: &Path) -> bool {
 /// it: at once, or once the longest of the delays of all of it is over. Those below a supervisor that starts in the same step start
 /// for that reason.
 fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(), String> {
-    const FREE: usize = 50;
     if matches!(step.command, Command::Write(_) | Command::Tick) {
         return Ok(());
     }
-    let lost = step.before.members.keys().filter(|path| step.before.run(path).is_some_and(|run| run.delay.is_zero()));
+    // From version 8 on, each session has a rate of its own.
+    let mut sessions = step.before.nodes.values().flat_map(|node| node.sessions.keys());
+    match step.after.head.rules {
+        ..8 => one_loss_is_braked(step, applied, None),
+        _ => sessions.try_for_each(|session| one_loss_is_braked(step, applied, Some(*session))),
+    }
+}
+
+/// No node gets more than fifty lost children at once, apart from those that had a place or start with others.
+fn each_receiver_is_braked(step: Step<'_>) -> Result<(), String> {
+    let is_counted = |path: &&Path| {
+        let cause = step.after.member(path).and_then(|member| member.last_cause()?.innermost());
+        step.after.run(path).is_some_and(|run| run.incarnation.0 >= step.before.head.next_incarnation)
+            && cause.is_some_and(|cause| cause.class == CauseClass::NodeLost)
+            && !is_placed_with_others(step, path)
+    };
+    for (name, node) in step.after.nodes.iter().filter(|_| step.after.head.rules >= 8) {
+        let count = node.sessions.values().flat_map(|session| &session.assigned).filter(is_counted).count();
+        if count > 50 {
+            return Err(format!("a receiver is braked: {name} gets {count} lost children at once"));
+        }
+    }
+    Ok(())
+}
+
+fn one_loss_is_braked(step: Step<'_>, applied: &Applied, session: Option<SessionId>) -> Result<(), String> {
+    const FREE: usize = 50;
+    let is_lost = |run: &Run| run.delay.is_zero() && session.is_none_or(|session| session == run.session);
+    let lost = step.before.members.keys().filter(|path| step.before.run(path).is_some_and(is_lost));
     let (mut free, mut held) = (0, Vec::new());
     // A child that a spec has added again starts as a new one.
     let is_new = |path: &Path| step.before.member(path).is_some_and(Member::is_postponed);
     for path in lost.filter(|path| !started_anew(applied, path) && !is_new(path)) {
         let (old, process) = (step.before.run(path), step.after.process(path));
         match process.map(|process| &process.phase) {
+            // It waits for its turn on the node that gets it.
+            Some(ProcessPhase::Pending(pending))
+                if session.is_some() && pending.not_before > step.now() && whereabouts(step.after, path).is_some() => {}
             // Where a group was taken down that is one no more, all of it waits for one delay. What waits for other nodes to come back
             // does so for all of them.
             Some(ProcessPhase::Pending(pending)) if pending.not_before > step.now() && pending.waits_for.is_none() => {

@@ -163,7 +163,11 @@ impl Runner {
             | Observation::Rechecked { incarnation, .. }
             | Observation::WorkerReady { incarnation, .. } => Some(*incarnation),
             Observation::Restarted(restart) => Some(restart.incarnation),
-            Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
+            Observation::Leaving
+            | Observation::Left
+            | Observation::Kept { .. }
+            | Observation::Settled(_)
+            | Observation::Lease(_) => None,
         };
         let untold: BTreeSet<Incarnation> = self.outbox.iter().filter_map(|(_, word)| about(word)).collect();
         let mut restarting = self.in_state(Local::Waiting);

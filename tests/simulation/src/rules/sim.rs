@@ -212,6 +212,18 @@ impl Sim {
         Ok(())
     }
 
+    /// Several machines are cut off, and their sessions end in one command.
+    pub fn lose_together(&mut self, nodes: &[NodeName]) -> Result<(), String> {
+        self.run_guards();
+        let mut ends = Vec::new();
+        for (node, runner) in self.runners.iter_mut().filter(|(node, _)| nodes.contains(node)) {
+            let sessions = runner.former.iter().copied().chain(runner.session);
+            ends.extend(sessions.map(|session| (node.clone(), session, EndProof::Lease)));
+            runner.fall_silent(&mut self.copies);
+        }
+        self.step(Command::EndSessions(ends)).map(drop)
+    }
+
     /// An operator says of a node that its machine is gone. It is, where that is accepted.
     pub fn remove_dead(&mut self, node: &NodeName, write: Write) -> Result<Applied, String> {
         let sessions = |known: &std::sync::Arc<pando_supervision::cluster::Node>| {

@@ -1,6 +1,6 @@
 //! What is kept while its node is silent: kept a second time from what runners say, and compared with the state after each step.
 
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::Observation;
 use pando_supervision::cluster::{Run, Stage};
 use pando_supervision::state::dependency_waits::DependencyStage;
@@ -56,8 +56,19 @@ fn what_a_runner_names_goes_on_under_its_session(step: Step<'_>) -> Result<(), S
 }
 
 fn the_end_of_a_lease_ends_nothing_that_is_kept(step: Step<'_>) -> Result<(), String> {
-    let Command::EndSession { node, session, proof: EndProof::Lease } = step.command else { return Ok(()) };
-    let Some(known) = step.before.session(node, *session).filter(|known| known.observed > 0) else { return Ok(()) };
+    match step.command {
+        Command::EndSession { node, session, proof: EndProof::Lease } => {
+            kept_runs_are_unreachable(step, node, *session)
+        }
+        Command::EndSessions(ends) => {
+            ends.iter().try_for_each(|(node, session, _)| kept_runs_are_unreachable(step, node, *session))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn kept_runs_are_unreachable(step: Step<'_>, node: &NodeName, session: SessionId) -> Result<(), String> {
+    let Some(known) = step.before.session(node, session).filter(|known| known.observed > 0) else { return Ok(()) };
     for path in &known.assigned {
         let Some(old) = step.before.run(path).filter(|old| {
             old.survives_disconnect && !old.continues() && old.dependency_stage != DependencyStage::Waiting

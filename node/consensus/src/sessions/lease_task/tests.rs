@@ -144,3 +144,46 @@ fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back
         assert!(!plane.has_session(session));
     });
 }
+
+#[test]
+fn a_silent_session_with_a_stored_lease_is_late_outlasts_an_election_and_is_answered_again() {
+    simulated(async {
+        let plane = FakeControlPlane::start();
+        plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
+        let session = plane.grant(1).await;
+        let observation = pando_protocol::session::Observation::Lease(LEASE * 30);
+        plane
+            .control
+            .propose(Command::Observe { node: node(), session, number: 1, observation })
+            .await
+            .unwrap()
+            .unwrap();
+        let is_late = || plane.control.cluster().nodes[&node()].is_late;
+        tokio::time::sleep(LEASE * 10).await;
+        plane.lead_again();
+        tokio::time::sleep(BEAT * 2).await;
+        assert!(is_late(), "a new leader has not heard from it either");
+        tokio::time::sleep(LEASE * 10).await;
+        assert_eq!(beat(&plane, session, BEAT * 3).await.len(), 3);
+        assert!(!is_late());
+        tokio::time::sleep(LEASE * 30 - BEAT).await;
+        assert!(plane.has_session(session));
+        tokio::time::sleep(BEAT * 2).await;
+        assert!(!plane.has_session(session));
+    });
+}
+
+#[test]
+fn many_nodes_are_advised_a_longer_lease_and_those_that_keep_the_old_one_end_in_one_command() {
+    simulated(async {
+        let plane = FakeControlPlane::start();
+        plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
+        for number in 1..=201 {
+            let node = format!("n{number}").parse().unwrap();
+            plane.control.propose(Command::GrantSession(SessionRequest { node, ..request(1) })).await.unwrap().unwrap();
+        }
+        tokio::time::sleep(LEASE + MARGIN + BEAT * 2).await;
+        assert_eq!((plane.control.lease_in_use(LEASE), plane.ends_proposed()), (LEASE * 2, 1));
+        assert!(plane.control.cluster().nodes.values().all(|node| node.sessions.is_empty()));
+    });
+}

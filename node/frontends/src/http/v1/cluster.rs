@@ -52,6 +52,9 @@ async fn get_status(request: ApiRequest) -> ApiResult {
         _ => Vec::new(),
     };
     let mut cluster = ClusterJson::from(cluster).with_troubles(troubles);
+    if let Ok((Found::Lease(lease), _)) = request.api.query(&request.caller, Query::Lease, Freshness::Stale).await {
+        cluster.lease_ms = Some(lease.as_millis() as u64);
+    }
     if let Ok((Found::Problems(problems), _)) = request.read(Query::Problems(None)).await {
         cluster.problems = Some(problems);
     }

@@ -4,22 +4,19 @@
 use std::collections::BTreeSet;
 
 use pando_node_guard::BootTime;
-use pando_node_guard::messages::Outlives;
+use pando_node_guard::messages::{Outlives, Renewal};
 use pando_protocol::ids::Incarnation;
 use pando_supervision::desired::Local;
 
 use super::SessionRuns;
-use crate::session::LeaseTimes;
 
 impl SessionRuns {
     /// Notes when a session that has ended was last renewed. A run that the cluster still lists under an older session
     /// keeps its earlier time.
-    pub fn note_last_renewal(&mut self, renewed: BootTime, times: LeaseTimes) {
+    pub fn note_last_renewal(&mut self, renewal: Renewal) {
         for (number, held) in &self.runs {
             if let (Outlives::Until(limit), Local::Running | Local::Stopping) = (held.outlives, held.state) {
-                // The guard allows for at least two beats.
-                let after = limit.after.max((times.beat * 2).min(times.lease));
-                self.kill_times.entry(*number).or_insert(renewed.plus(after + limit.grace));
+                self.kill_times.entry(*number).or_insert(renewal.stop_at(limit.after).plus(limit.grace));
             }
         }
     }

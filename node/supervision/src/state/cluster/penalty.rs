@@ -46,6 +46,6 @@ impl Node {
 
     /// Whether the node ranks behind all healthy nodes.
     pub fn is_avoided(&self, now: Duration) -> bool {
-        self.penalty_at(now).is_some()
+        self.is_late || self.penalty_at(now).is_some()
     }
 }

@@ -159,12 +159,12 @@ impl PlacementRequest {
     pub fn is_met(&self, cluster: &Cluster) -> bool {
         count_visit();
         let has_enough = |(piece, count): &(Piece, u64)| {
-            open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)).sum::<u64>() >= *count
+            adds_up_to(*count, open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)))
         };
         let useful =
             open_nodes(cluster).filter(|(name, node)| self.0.iter().any(|(piece, _)| piece.times_on(name, node) > 0));
         let slots: u64 = self.0.iter().map(|(piece, count)| piece.slots * count).sum();
-        self.0.iter().all(has_enough) && slots <= useful.map(|(_, node)| free(node)).sum()
+        self.0.iter().all(has_enough) && adds_up_to(slots, useful.map(|(_, node)| free(node)))
     }
 }
 
@@ -205,6 +205,16 @@ pub(crate) fn open_nodes(cluster: &Cluster) -> impl Iterator<Item = (&NodeName, 
         .iter()
         .map(|(name, node)| (name, node.as_ref()))
         .filter(|(_, node)| node.current.is_some() && !node.drained)
+}
+
+/// Whether the sum of `amounts` reaches `needed`. It reads no further than necessary.
+fn adds_up_to(needed: u64, mut amounts: impl Iterator<Item = u64>) -> bool {
+    let mut sum = 0;
+    needed == 0
+        || amounts.any(|amount| {
+            sum += amount;
+            sum >= needed
+        })
 }
 
 fn any_has_reservation(cluster: &Cluster, paths: &[Path]) -> bool {

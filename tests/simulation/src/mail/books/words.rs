@@ -58,6 +58,10 @@ impl Books {
                 }
                 Ok(None)
             }
+            Command::EndSessions(sessions) => {
+                sessions.iter().for_each(|(node, session, _)| self.lost(node, *session, step));
+                Ok(None)
+            }
             Command::EndSession { node, session, .. } => {
                 self.lost(node, *session, step);
                 Ok(None)
@@ -70,6 +74,8 @@ impl Books {
             | Command::Penalize { .. }
             | Command::SkipNumbers(_)
             | Command::NoteLease(_)
+            | Command::AdviseLease(_)
+            | Command::NoteLate(_)
             | Command::NoteMailCapacity(_)
             | Command::NoteCommitTime(_)
             | Command::RestartCountdowns

@@ -1,0 +1,56 @@
+//! Tests of a runner in a cluster whose lease grows and shrinks.
+
+use super::*;
+
+const GROWN: Duration = Duration::from_secs(10);
+
+async fn advise(world: &World, index: u64, lease: Duration) {
+    world.leader_sends(LeaderWord::Rules(pando_supervision::RULES)).await;
+    world.leader_sends(LeaderWord::LeaseAdvice { index, lease }).await;
+}
+
+#[test]
+fn an_advised_lease_holds_only_once_the_log_has_it() {
+    for (is_applied, lease) in [(false, LEASE), (true, GROWN)] {
+        simulate(Guard::Works, async |world| {
+            world.runs(&[1]).await;
+            advise(world, 7, GROWN).await;
+            assert_eq!(world.observed().await, (FIRST, 1, Observation::Lease(GROWN)));
+            world.applied(FIRST, is_applied.into()).await;
+            world.pass(GROWN).await;
+            world.answers = false;
+            world.pass(lease * 3 / 4).await;
+            assert_eq!(world.orders(), []);
+            world.pass(lease / 4).await;
+            assert_eq!(world.orders(), [Order::EndSession(FIRST)]);
+        });
+    }
+}
+
+#[test]
+fn a_grown_lease_has_rare_beats_and_is_given_up_only_after_it_has_run_out() {
+    simulate(Guard::Works, async |world| {
+        advise(world, 7, GROWN).await;
+        let nonce = world.asked().await.nonce;
+        world.leader_sends(LeaderWord::GrantedFor { nonce, session: FIRST, lease: GROWN }).await;
+        advise(world, 6, Duration::ZERO).await;
+        assert_eq!(world.pass(GROWN * 2 + BEAT).await, [], "older advice does not count");
+        assert_eq!(world.next_beat().await, (FIRST, 22));
+        advise(world, 8, Duration::ZERO).await;
+        assert_eq!(world.pass(GROWN - LEASE * 2).await, []);
+        assert_eq!(world.observed().await, (FIRST, 1, Observation::Lease(Duration::ZERO)));
+    });
+}
+
+#[test]
+fn a_runner_asks_the_known_leader_first_and_then_all_voters_with_long_pauses() {
+    simulate(Guard::Works, async |world| {
+        world.asked().await;
+        advise(world, 7, GROWN).await;
+        world.asked().await;
+        assert_eq!(world.at_follower.len(), 1);
+        let asked = world.pass(GROWN * 6).await.len();
+        assert!((23..=50).contains(&asked), "{asked}");
+        assert_eq!(world.at_follower.len(), asked - 1);
+    });
+}

@@ -1,0 +1,90 @@
+//! Stored leases, and the loss and return of many nodes.
+
+use std::time::Duration;
+
+use pando_protocol::session::{MAX_STORED_LEASE, Observation};
+use pando_simulation::invariants;
+use pando_simulation::rules::fleet;
+use pando_simulation::rules::load::Load;
+use pando_simulation::rules::specs::{ms, permanent, tree};
+use pando_supervision::Command;
+use pando_supervision::cluster::Session;
+
+fn session<'a>(load: &'a Load, node: &str) -> &'a Session {
+    let node = &load.cluster.nodes[&node.parse::<pando_protocol::ids::NodeName>().unwrap()];
+    &node.sessions[&node.current.unwrap()]
+}
+
+#[test]
+fn a_session_gets_the_advised_lease_if_its_node_knows_that_and_keeps_it_until_the_node_reports_another() {
+    let load = &mut fleet::running(1, 1);
+    load.step(Command::AdviseLease(ms(10_000)));
+    fleet::join(load, "new");
+    load.step(load.join("old", 1));
+    load.step(Command::AdviseLease(Duration::ZERO));
+    assert_eq!(["n1", "new", "old"].map(|node| session(load, node).lease.as_secs()), [0, 10, 0]);
+    load.step(load.report("/t0/p/0", Observation::Lease(Duration::MAX)));
+    assert_eq!(session(load, "n1").lease, MAX_STORED_LEASE);
+}
+
+#[test]
+fn a_late_node_ranks_even_behind_an_avoided_one_until_it_beats_again() {
+    let load = &mut fleet::running(2, 1);
+    fleet::join(load, "n2");
+    let run = load.run("/t0/p/0").clone();
+    for (name, is_late, chosen) in [("a", true, "n2"), ("b", false, "n1")] {
+        load.step(Command::NoteLate(vec![(run.node.clone(), run.session, is_late)]));
+        load.apply(tree(name, |_| {}, vec![permanent("c")]));
+        assert_eq!(load.run(&format!("/{name}/c")).node.as_str(), chosen);
+    }
+}
+
+#[test]
+fn after_an_outage_each_node_gets_its_children_back_and_none_is_assigned_twice() {
+    let before = fleet::running(120, 10);
+    for has_leader_noticed in [true, false] {
+        let load = &mut before.clone();
+        if has_leader_noticed {
+            fleet::lose_all(load);
+        }
+        assert!(fleet::return_all(load) < ms(1_100));
+        assert_eq!(load.cluster.head.next_incarnation - before.cluster.head.next_incarnation, 1_200);
+        assert!(load.running().eq(before.running()));
+        assert_eq!(invariants::check(&load.cluster), Ok(()));
+    }
+}
+
+#[test]
+fn a_node_that_keeps_failing_does_not_keep_the_children_of_lost_nodes_waiting() {
+    let load = &mut fleet::running(120, 1);
+    fleet::lose_all(load);
+    fleet::join(load, "n1");
+    for _ in 0..12 {
+        fleet::join(load, "n2");
+        load.advance(ms(500));
+    }
+    assert!(session(load, "n1").assigned.len() >= 60);
+    assert_eq!(invariants::check(&load.cluster), Ok(()));
+}
+
+#[test]
+fn a_node_takes_lost_children_at_a_limited_rate_and_leaves_a_share_to_nodes_that_come_later() {
+    let load = &mut fleet::running(20, 40);
+    fleet::lose_all(load);
+    fleet::join(load, "n1");
+    for started in [50, 100] {
+        load.advance(ms(1_000));
+        assert_eq!(load.running().count(), started);
+    }
+    (2..=20).for_each(|number| fleet::join(load, &format!("n{number}")));
+    load.advance(ms(5_000));
+    assert_eq!((load.running().count(), session(load, "n1").assigned.len()), (800, 350));
+    assert_eq!(invariants::check(&load.cluster), Ok(()));
+}
+
+#[test]
+fn lost_nodes_do_not_share_one_rate() {
+    let load = &mut fleet::running(10, 100);
+    fleet::lose_all(load);
+    assert!(fleet::return_all(load) < ms(3_000));
+}
